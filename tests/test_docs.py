@@ -58,13 +58,13 @@ def test_the_protocol_lists_what_each_right_is_for() -> None:
     assert rows.pop("read") == "HELLO, and all of section 5 that needs none of the next four"
     assert all((Right.READ in row.needs) != bool(row.needs & (others | Right.MEMBER)) for row in wire.VERBS.values())
     assert rows.pop("local") == (
-        "FETCH, POUR, POURHEAD, READPLAIN, POURPLAIN, BROWSE, REPIN, UNPINS, ADMIT, LOGOUT, ROWS, CHANGE, WRITE, "
-        "OBJECTS, LEAVES, SIGNER, KIT, the records FD and SOCKET"
+        "FETCH, POUR, POURHEAD, READPLAIN, POURPLAIN, BROWSE, REPIN, UNPINS, ADMIT, LOGOUT, ROWS, CHANGE, UPLOAD, "
+        "WRITE, OBJECTS, LEAVES, SIGNER, KIT, the records FD, SOCKET and COMMIT"
     )
     local = [name for name, row in (wire.VERBS | wire.RECORDS).items() if Right.LOCAL in row.needs]
     assert local == [
         "FETCH", "POUR", "POURHEAD", "READPLAIN", "POURPLAIN", "BROWSE", "REPIN", "UNPINS", "ADMIT", "LOGOUT", "ROWS",
-        "CHANGE", "WRITE", "OBJECTS", "LEAVES", "SIGNER", "KIT", "FD", "SOCKET",
+        "CHANGE", "UPLOAD", "WRITE", "OBJECTS", "LEAVES", "SIGNER", "KIT", "FD", "SOCKET", "COMMIT",
     ]
     assert rows["administer"] == "the verbs below"
     rows["administer"] = " ".join(section("PROTOCOL.md", "1.").split("need *administer*:")[1].split(".")[0].split())

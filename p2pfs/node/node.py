@@ -70,13 +70,14 @@ from p2pfs.node.status.health_monitor import HealthMonitor
 from p2pfs.node.status.history_recorder import HistoryRecorder
 from p2pfs.node.status.usage import CapacityRecorder
 from p2pfs.node.stripes.components import StripeStore
-from p2pfs.node.transfer.block_leases import lease_s
+from p2pfs.node.transfer.block_leases import Uncommitted
 from p2pfs.node.transfer.blocks_in_flight import busy_disks, choose_page_size, scale_pools
 from p2pfs.node.transfer.buffers import BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.traffic_samples import TrafficLog
+from p2pfs.node.upload import Uploads
 from p2pfs.node.worker import Worker, with_parts
 from p2pfs.pacing.spool import Spool
 from p2pfs.store.datadir import lock_data_dir, prepare_data_dir
@@ -250,9 +251,9 @@ class Node:
             ledger.catch_up,
         )
         fetcher = Fetcher(local, cluster, own, self._replicas)
-        replicator = Replicator(local, cluster, self._data_dir / TEMP)
-        ledger.proposer.on_undecided = lambda: replicator.keep_relying(lease_s(self.config.storage.gc_grace))
-        replicator.uncommitted.ledger_writes_since = lambda: ledger.raft_node.writes_since
+        replicator = Replicator(
+            local, cluster, self._data_dir / TEMP, Uncommitted(lambda: ledger.raft_node.writes_since)
+        )
         stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
         cluster.membership.report_cuts(allows=self._disks.registry.has_packs)
         stripes.here.on_upgrade = ledger.raft_node.format_upgraded
@@ -267,6 +268,7 @@ class Node:
         gossip = Gossip(cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke)
         metadata_copy = MetadataCopyWorker(self._copier, self._disks, local, cluster)
         revoker = Revoker(ledger, gossip, clock.confirmed_ms, metadata_copy.await_revocations)
+        reader = Reader(local, fetcher, own, paced)
         return Services(
             config=config,
             caller=caller,
@@ -302,7 +304,11 @@ class Node:
             conversions=PendingRecords(
                 replicated_catalog, ledger.raft_node, ledger.proposer, cluster.id, self._replicas
             ),
-            reader=Reader(local, fetcher, own, paced),
+            uploads=Uploads(
+                cluster, replicator, stripes, reader, own, lambda: self.config, disk_manager.reports.quorum,
+                lambda: ledger.proposer.undecided_at,
+            ),
+            reader=reader,
             small_reader=SmallReader(local, fetcher, own, self._replicas),
             audit=audit,
             disk_manager=disk_manager,

@@ -49,6 +49,7 @@ from p2pfs.node.transfer.fetch_block import Fetcher
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.transfer.traffic_samples import TrafficLog
+from p2pfs.node.upload import Uploads
 from p2pfs.node.worker import Worker
 from p2pfs.pacing.spool import Spool
 
@@ -102,6 +103,7 @@ class Services:
     stripes: StripeStore
     gc_roots: GcRoots
     conversions: PendingRecords
+    uploads: Uploads
     reader: Reader
     small_reader: SmallReader
     audit: Audit

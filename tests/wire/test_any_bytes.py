@@ -134,7 +134,7 @@ def test_unread_records_are_not_parsed_as_requests() -> None:
 
 @pytest.mark.parametrize(("kind", "allowed"), [
     ("guest", "JOIN"), ("read", READING), ("store", STORING), ("admin", ALL), ("mirror", "FOLLOW PULL"),
-    ("local", f"{ALL} FETCH POUR POURHEAD READPLAIN POURPLAIN ADMIT ROWS CHANGE WRITE OBJECTS LEAVES SIGNER "
+    ("local", f"{ALL} FETCH POUR POURHEAD READPLAIN POURPLAIN ADMIT ROWS CHANGE UPLOAD WRITE OBJECTS LEAVES SIGNER "
               "BROWSE REPIN UNPINS KIT LOGOUT"),
     ("member", f"{ALL} {BETWEEN_MEMBERS}"),
 ])

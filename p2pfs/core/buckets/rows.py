@@ -16,9 +16,10 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from operator import attrgetter
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, NamedTuple, Self
 
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
+from p2pfs.core.redundancy import Coding
 
 BUCKET, OBJECT, VERSION, UPLOAD, PART = "bucket", "object", "version", "upload", "part"
 VERSION_KINDS = (OBJECT, VERSION)
@@ -183,6 +184,16 @@ class BucketInfo(_Record):
         return [name for name in self.settings if name not in exempt]
 
 
+class ObjectContent(NamedTuple):
+    """The fields of an `Object` that an upload determines."""
+
+    cid: str
+    size: int
+    blocks: int
+    replicas: int
+    coding: str = ""
+
+
 @dataclass
 class Object(_Record):
     """One version of an object, or a delete marker, a multipart upload or one of its parts."""
@@ -234,6 +245,15 @@ class Object(_Record):
     """The epoch in which the mirror copied its content, if that is earlier."""
     foreign_id: str = ""
     """The version ID that it had at another S3 server. Clients see this one, but `id` gives the order."""
+
+    def with_content(self, content: ObjectContent) -> Object:
+        """Return a copy that names this content."""
+        return self.replace(**content._asdict())
+
+    @property
+    def parsed_coding(self) -> Coding | None:
+        """The `coding`, or None for replicas. Raises ProtocolError."""
+        return Coding.parse(self.coding) if self.coding else None
 
     def as_copy(self, lock: dict[str, Any], acl: str) -> Object:
         """Return a new version with this content and metadata, which has its own lock and ACL, and no version ID yet.

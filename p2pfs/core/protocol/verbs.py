@@ -18,8 +18,8 @@ MAX_SMALL = 64 * 1024
 """Size limit of a small file or block, which is sent in batches."""
 MAX_MESSAGE = 1024 * 1024
 """Size limit of a body that is a message (JSON or a list of CIDs) rather than a block."""
-MAX_COMPOSE = 4 * MAX_MESSAGE
-"""Size limit of COMPOSE, in which each of 10,000 parts has a CID, a size and the CID of a stripe map."""
+MAX_UPLOAD = 4 * MAX_MESSAGE
+"""Size limit of UPLOAD, in which each of 10,000 parts has a CID, a size and the CID of a stripe map."""
 MAX_PART = 1024 * 1024
 """Size limit of one PART, in requests and responses."""
 
@@ -174,13 +174,13 @@ VERBS: dict[str, Verb] = table(
     Verb("ROWS", (), ADMINISTER | LOCAL, "linearizable read of ledger rows", MAX_MESSAGE),
     Verb("CHANGE", (), ADMINISTER | LOCAL, "change rows of the ledger, if the rows that were read are unchanged",
          MAX_MESSAGE),
-    Verb("WRITE", (), ADMINISTER | LOCAL, "store contents of one leaf, then change the rows that name them", MAX_BLOCK),
+    Verb("UPLOAD", (), ADMINISTER | LOCAL, "store an object's content, and keep it until its rows are committed",
+         MAX_UPLOAD, streams_in=True, streams_out=True),
+    Verb("WRITE", (), ADMINISTER | LOCAL, "store objects of one leaf each, and commit them", MAX_BLOCK),
     Verb("OBJECTS", (), ADMINISTER | LOCAL, "newest versions of objects, each with its content if that is small",
          MAX_MESSAGE),
     Verb("LEAVES", (), ADMINISTER | LOCAL, "send objects of one block each into the passed connections", MAX_MESSAGE,
          takes_descriptor=True),
-    Verb("COMPOSE", (), STORE, "make one file of several, without moving their bytes; nothing is pinned", MAX_COMPOSE,
-         streams_out=True),
     Verb("OBJECT", (("ref", TEXT), ("name", TEXT)), STORE, "keep what a REF means in a bucket, too", streams_out=True),
     Verb("OBJECTWITHKEY", (("cid", CID_WORD), ("name", TEXT)), STORE, "keep an encrypted stream in a bucket",
          MAX_SMALL, streams_out=True),

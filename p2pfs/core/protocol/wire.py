@@ -19,7 +19,7 @@ from urllib.parse import quote, unquote_to_bytes
 from p2pfs import errors
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol.arguments import BAD_ESCAPE, INT, NAME, OPTIONAL_INT, TEXT, ArgType
-from p2pfs.core.protocol.verbs import LOCAL, STORE, table
+from p2pfs.core.protocol.verbs import ADMINISTER, LOCAL, STORE, table
 from p2pfs.core.protocol.verbs import MAX_BLOCK as MAX_BLOCK
 from p2pfs.core.protocol.verbs import MAX_MESSAGE as MAX_MESSAGE
 from p2pfs.core.protocol.verbs import MAX_PART as MAX_PART
@@ -59,8 +59,9 @@ RECORDS: dict[str, Verb] = table(
     Verb("LIVE", (), STORE, "before all others: files whose descriptors come may be written to, or not be readable"),
     Verb("NOTES", (("skipped", INT),), STORE, "after the root, if the options say so: the notes of the version",
          source_notes.MAX_BYTES),
+    Verb("COMMIT", (), ADMINISTER | LOCAL, "after the content of an UPLOAD: a transaction that names it", MAX_MESSAGE),
 )
-"""The records inside a STORE or IMPORT request. Their rights are checked in the same place as the request's."""
+"""The records inside a STORE, IMPORT or UPLOAD request. Their rights are checked in the same place as the request's."""
 
 
 class Line(NamedTuple):

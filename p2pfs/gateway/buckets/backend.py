@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import copy
 import functools
 import itertools
 import random
@@ -28,12 +27,13 @@ from p2pfs.core.buckets.rows import (
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, KeyState
 from p2pfs.core.buckets.turns import Turns
 from p2pfs.core.meta.ledger import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, SourceRow, Txn
+from p2pfs.core.protocol.uploads import SmallPut
 from p2pfs.gateway.buckets import write_once
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
 from p2pfs.gateway.buckets.object_headers import marker_headers
+from p2pfs.gateway.buckets.object_upload import ObjectUpload, SmallObjects
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.buckets.read_batching import ObjectReads
-from p2pfs.gateway.buckets.small_object_batching import SmallObjects
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS
@@ -71,7 +71,8 @@ class Backend:
         self._origin = node.origin
         self._may_overwrite = True
         self._source: SourceRow | None = None
-        self.small_objects = SmallObjects(node)
+        self._upload: ObjectUpload | None = None
+        self._small_objects = SmallObjects(node)
         self.reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
         self._bucket_cache: TtlCache[BucketInfo] = TtlCache(MAX_CACHED_BUCKETS)
@@ -79,15 +80,11 @@ class Backend:
 
     def within(self, transaction: BatchTransaction) -> Backend:
         """Return a view for deletions that reads through a transaction and stages its writes there."""
-        view = copy.copy(self)
-        view._rows = transaction
-        return view
+        return self._view(_rows=transaction)
 
     def for_origin(self, origin: Origin) -> Backend:
         """Return a view whose writes tell the leader who made them, in buckets with notification rules."""
-        view = Backend.__new__(Backend)  # copy.copy takes five times as long
-        view.__dict__ = vars(self) | {"_origin": origin}
-        return view
+        return self._view(_origin=origin)
 
     def for_operation(self, operation: str) -> Backend:
         """Return a view whose writes cause the events of this S3 operation."""
@@ -95,19 +92,29 @@ class Backend:
 
     def without_overwrites(self) -> Backend:
         """Return a view whose `put` never replaces an object (`write_once.put`)."""
-        view = copy.copy(self)
-        view._may_overwrite = False
-        return view
+        return self._view(_may_overwrite=False)
 
     def copying(self, bucket: str, source: Object, version_id: str) -> Backend:
         """Return a view whose writes may share the content of this object, even if it is deleted meanwhile."""
-        view = copy.copy(self)
         row_key = self._require(bucket, source.key, version_id)[1] if version_id else source.row_key(bucket)
-        view._source = SourceRow(row_key, source.seq, source.cid)
+        return self._view(_source=SourceRow(row_key, source.seq, source.cid))
+
+    def open_upload(self, bucket: str, may_batch: bool = False) -> ObjectUpload:
+        """Return an upload for a `with` block. It `may_batch` if its row is written by `put` without `along_with`."""
+        return ObjectUpload(self._node, bucket, self._small_objects if may_batch else None)
+
+    def committing(self, upload: ObjectUpload) -> Backend:
+        """Return a view for the one write that names the content of this upload."""
+        return self._view(_upload=upload)
+
+    def _view(self, **changes: object) -> Backend:
+        view = Backend.__new__(Backend)  # copy.copy takes five times as long
+        view.__dict__ = vars(self) | changes
         return view
 
     def _submit(self, change: Txn) -> int | RowKey:
-        return self._rows.change(checks.check_size(change._replace(source=self._source) if self._source else change))
+        change = checks.check_size(change._replace(source=self._source) if self._source else change)
+        return self._rows.change(change) if self._upload is None else self._upload.commit(change)
 
     def commit(self, change: Txn) -> bool:
         """Commit a transaction, or return False if a row that it depends on has changed."""
@@ -296,27 +303,23 @@ class Backend:
 
     def put(
         self, bucket_name: str, new: Object, check: Callable[[Object | None], None] | None,
-        content: bytes | None = None, along_with: Callable[[], Txn] | None = None,
+        along_with: Callable[[], Txn] | None = None,
     ) -> Object:
         """Write `new` as the current version of its key.
 
         `check` raises if the previous version fails a precondition. Without `check`, a write to an unversioned bucket
-        needs no prior read. `content` is the data of a small object that has not been stored yet. `along_with` returns
-        more rows and `seen` for each attempt, or raises.
+        needs no prior read. `along_with` returns more rows and `seen` for each attempt, or raises.
         """
         cached = self.cached_bucket(bucket_name)
         _check_encrypted(cached, new)
+        if self._upload is not None and self._upload.unsent is not None:
+            if written := self._try_batch(self._upload, cached, new, check):
+                return written
+            new = new.with_content(self._upload.send_unsent())
         is_plain = check is None and along_with is None and self._may_overwrite
         unread = transactions.put_unread(cached, new) if is_plain else None
-        change = unread and checks.check_size(self._with_origin(cached, unread.txn._replace(turn=NEWCOMER)))
-        if content is not None:
-            stored = self.small_objects.write(bucket_name, content, change)
-            new = new.replace(cid=stored.cid, blocks=1, replicas=stored.replicas, coding=stored.coding)
-            is_written = isinstance(stored.outcome, int)
-        else:
-            is_written = change is not None and self.commit(change)
-        if is_written and unread is not None and unread.version is not None:
-            return new.replace(id=unread.version.id)
+        if unread and unread.version and self.commit(self._with_origin(cached, unread.txn._replace(turn=NEWCOMER))):
+            return unread.version
 
         def decide(state: KeyState, _: Object | None) -> Change:
             other = NO_CHANGE if along_with is None else along_with()
@@ -337,6 +340,22 @@ class Backend:
         result = self._change_key(bucket_name, new.key, decide)
         assert result is not None, "a put always has a result"
         return result
+
+    def _try_batch(
+        self, upload: ObjectUpload, bucket: BucketInfo, new: Object, check: Callable[[Object | None], None] | None
+    ) -> Object | None:
+        """Let the node make the first attempt of `put`. It knows no preconditions, only the row that has met them."""
+        replaces = None
+        if check is not None:
+            _, (current,) = self.read_rows(bucket.name, new.row_key(bucket.name))
+            check(current)
+            replaces = ABSENT if current is None else current.seq
+        if not self._may_overwrite:
+            if bucket.versioning == "Suspended" or replaces not in (None, ABSENT):  # see `write_once.put`
+                return None
+            replaces = ABSENT
+        origin = self._origin if bucket.notifications else None
+        return upload.try_batch(SmallPut(bucket.name, new.key, new.value(), bucket.seq, replaces, origin))
 
     def replace(self, bucket: str, old: Object, to_bucket: str, new: Object) -> Object:
         """Replace a current version by one with the same key or a free one, in one transaction. Raises Refused."""

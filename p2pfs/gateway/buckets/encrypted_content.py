@@ -26,11 +26,13 @@ CHUNKER = "fixed-1MiB"
 class Encryptor:
     """Encrypts content of unknown length as one stream."""
 
-    def __init__(self, key: bytes, hasher: Hash | None = None, binding: str = "") -> None:
-        """`hasher` is fed the ciphertext. A part has the `binding` of its upload."""
+    def __init__(
+        self, key: bytes, hasher: Hash | None = None, binding: str = "", hashes_plaintext: bool = False
+    ) -> None:
+        """`hasher` is fed the ciphertext, unless it `hashes_plaintext`. A part has the `binding` of its upload."""
         self.length = 0
         """The number of plaintext bytes so far."""
-        self._hasher = hasher
+        self._hasher, self._hashes_plaintext = hasher, hashes_plaintext
         self._cipher = Cipher(key, part_binding.new_header(binding))
         self._index = 0
 
@@ -54,7 +56,7 @@ class Encryptor:
     def _encrypt(self, segment: Segment, plain: bytes) -> bytes:
         ciphertext = bytes(self._cipher.encrypt(segment, plain, memoryview(bytearray(segment.cipher_length))))
         if self._hasher is not None:
-            self._hasher.update(ciphertext)
+            self._hasher.update(plain if self._hashes_plaintext else ciphertext)
         return ciphertext
 
 

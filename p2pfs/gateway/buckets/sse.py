@@ -1,4 +1,4 @@
-"""Chooses the key for an object's server-side encryption, and stores content with it.
+"""Chooses the key for an object's server-side encryption, and describes it in the row.
 
 With SSE-C the client sends the key (`sse_c`). With SSE-S3 and SSE-KMS each object has a random key, which its row
 holds wrapped by a master key of the cluster (`core/buckets/encryption.py`).
@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import hashlib
 import json
 import os
 from collections.abc import Iterator, Mapping
-from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs import errors
@@ -25,9 +23,7 @@ from p2pfs.crypt import part_binding
 from p2pfs.crypt.encrypted_content import runs_of
 from p2pfs.crypt.segments import KEY_BYTES
 from p2pfs.gateway.buckets import sse_c
-from p2pfs.gateway.buckets.encrypted_content import CHUNKER, Encryptor
 from p2pfs.gateway.buckets.sse_c import CustomerKey
-from p2pfs.gateway.common.node_api.uploads import ChunkSource
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.s3_formats.encryption_config import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID, check_algorithm, parse_key_id
 from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
@@ -175,23 +171,7 @@ def response_headers(stored: Metadata, key: Key | None = None, has_context: bool
     return {name: value for name, value in headers.items() if value}
 
 
-# --- storing -----------------------------------------------------------------------------------------
-
-def store(node: NodeClient, bucket: str, chunks: ChunkSource, template: Object, key: Key | None) -> Object:
-    """Store content, encrypted if there is a key. Return `template` with the content's fields filled in.
-
-    The ETag and checksums are set only for SSE-C, where they must not be those of the plaintext.
-    """
-    if key is None:
-        return template.replace(**node.uploads.store_object(chunks, bucket)._asdict(), encryption={})
-    md5 = hashlib.md5(usedforsecurity=False)
-    encryptor = Encryptor(key.key, md5 if isinstance(key, CustomerKey) else None, key.binding)
-    content = node.uploads.store_object(partial(encryptor.chunks, chunks), bucket, chunker=CHUNKER)
-    stored = template.replace(**content._asdict())
-    if isinstance(key, CustomerKey):
-        stored = stored.replace(etag=md5.hexdigest(), sums={})
-    return with_metadata(node, stored, key, encryptor.length)
-
+# --- metadata ----------------------------------------------------------------------------------------
 
 def with_metadata(node: NodeClient, obj: Object, key: Key, length: int) -> Object:
     """Return the object with the encryption metadata for `length` bytes of plaintext under this key."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import tarfile
 from collections.abc import Callable
 from typing import NamedTuple
@@ -24,7 +23,6 @@ from p2pfs.gateway.common.tar_upload import entry_segments, file_chunks, read_ta
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, expected_sha256
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.file_rows import BY_CID, UNKNOWN_TYPES, is_folder, name_in, pin_name
-from p2pfs.gateway.http.threads import compute
 from p2pfs.pacing.sending import Chunks
 from p2pfs.s3_formats.checks import check_key
 from p2pfs.s3_formats.header_text import check_value
@@ -78,20 +76,6 @@ def upload(request: Request, node: CallerNode, path: str, role: str, may_replace
     return Uploaded(path, files, size, None)
 
 
-def store_content(node: CallerNode, backend: Backend, bucket: str, source: ChunkSource, template: Object) -> Object:
-    """Store an object's content, encrypted if that is the bucket's default. Return `template` with that content."""
-    md5 = hashlib.md5(usedforsecurity=False)
-
-    def chunks(keepalive: Callable[[], None]) -> Chunks:
-        for chunk in source(keepalive):
-            compute(len(chunk), md5.update, chunk)
-            yield chunk
-            del chunk  # the next one may take long to arrive
-
-    stored = sse.store(node, bucket, chunks, template, sse.new_key(node, backend.cached_bucket(bucket), {}))
-    return stored.replace(etag=md5.hexdigest(), at=node.ledger.stamp_ms())
-
-
 def _put_object(
     node: CallerNode, backend: Backend, bucket: str, key: str, source: ChunkSource, content_type: str, may_replace: bool
 ) -> Object:
@@ -107,8 +91,11 @@ def _put_object(
         backend = backend.without_overwrites()
     if content_type in UNKNOWN_TYPES:
         content_type = type_by_name(key) or "application/octet-stream"
-    obj = store_content(node, backend, bucket, source, Object(key, 0, 0, 0, headers={"Content-Type": content_type}))
-    return backend.put(bucket, obj, None if may_replace else require_absent)
+    encryption_key = sse.new_key(node, backend.cached_bucket(bucket), {})
+    with backend.open_upload(bucket) as upload:
+        obj = upload.write(source, Object(key, 0, 0, 0, headers={"Content-Type": content_type}), encryption_key)
+        obj = obj.replace(at=node.ledger.stamp_ms())
+        return backend.committing(upload).put(bucket, obj, None if may_replace else require_absent)
 
 
 def _into_pins(node: CallerNode, body: Upload, path: str, role: str, may_replace: bool) -> Uploaded:

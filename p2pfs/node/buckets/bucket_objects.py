@@ -1,13 +1,13 @@
-"""Finds, lists, writes and removes bucket objects for clients that do not use the S3 gateway."""
+"""Finds, lists, writes and removes the objects of buckets on the node, by the rules of `core/buckets/`."""
 
 from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from operator import methodcaller
-from typing import Any
+from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.buckets import transactions
@@ -16,7 +16,7 @@ from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, BucketInfo, Object,
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, Change, KeyState
 from p2pfs.core.buckets.turns import Turns
 from p2pfs.core.buckets.version_pages import read_versions
-from p2pfs.core.meta.ledger import MIN_VERSION, NEWCOMER, Row, RowKey, prefix_end
+from p2pfs.core.meta.ledger import ABSENT, MAX_VALUE_BYTES, MIN_VERSION, NEWCOMER, Origin, Row, RowKey, prefix_end
 from p2pfs.node.meta.ledger_bulk import batches, scan_rows
 from p2pfs.node.meta.proposer import Proposer, check_outcome
 from p2pfs.node.meta.raft_node import RaftNode
@@ -24,6 +24,21 @@ from p2pfs.store.meta.ledger_reader import LedgerReader
 
 PAGE = 1000
 KEY_PAGE = 100
+
+
+class Put(NamedTuple):
+    """A new version of a key. See `core.protocol.uploads.SmallPut` for the other fields."""
+
+    bucket: str
+    new: Object
+    bucket_seq: int
+    replaces: int | None = None
+    origin: Origin | None = None
+
+    @property
+    def row_key(self) -> RowKey:
+        """The key of the current version's row."""
+        return self.new.row_key(self.bucket)
 
 
 class Objects:
@@ -107,8 +122,68 @@ class Objects:
 
     def put(self, name: str, objects: Iterable[Object]) -> None:
         """Make each the current version of its key, in a transaction of its own. Raises NotFound, Refused."""
-        new = {it.key: it for it in objects}
-        self._change(name, list(new), lambda it: transactions.put(it, new[it.key].replace(at=self._stamp_ms())))
+        def put_in_turn(new: Object) -> None:
+            self._change(name, new.key, lambda state: transactions.put(state, new.replace(at=self._stamp_ms())))
+
+        bucket_seq, now_ms = self.bucket(name).seq, self._stamp_ms()
+        puts = [Put(name, new.replace(at=now_ms), bucket_seq) for new in objects]
+        outcomes = self.try_puts(puts)
+        for outcome in outcomes:
+            if isinstance(outcome, errors.P2pfsError):
+                raise outcome
+        unwritten = [put.new for put, outcome in zip(puts, outcomes, strict=True) if outcome is None]
+        green.run_all("objects", [partial(put_in_turn, new) for new in unwritten])
+
+    def try_puts(self, puts: Sequence[Put]) -> list[Object | errors.P2pfsError | None]:
+        """Try each put once, in shared rounds of Raft. Return the version that it has written, or its error.
+
+        None means a conflict or a refusal. Its caller then takes its turn at the key, and so learns the reason.
+        """
+        planned = self._plan(puts)
+        changes = [change.txn._replace(turn=NEWCOMER, origin=puts[index].origin) for index, change in planned.items()]
+        outcomes = (outcome for batch in batches(changes) for outcome in self._proposer.commit_all(batch))
+        results: list[Object | errors.P2pfsError | None] = [None] * len(puts)
+        for (index, change), outcome in zip(planned.items(), outcomes, strict=True):
+            try:
+                check_outcome(outcome)
+            except (errors.NoSpace, errors.ReadOnly) as error:
+                results[index] = error
+            else:
+                results[index] = None if isinstance(outcome, RowKey) else change.version
+        return results
+
+    def _plan(self, puts: Sequence[Put]) -> dict[int, Change]:
+        """Return the changes of the puts that may succeed, by index. Most need no look at their keys."""
+        rows = self._raft_node.cached_rows([bucket_row_key(name) for name in {put.bucket for put in puts}])
+        buckets = {row_key.key: bucket_of(row) for row_key, row in rows.items() if row is not None}
+        planned: dict[int, Change] = {}
+        to_read: dict[int, Put] = {}
+        for index, put in enumerate(puts):
+            if (bucket := buckets.get(put.bucket)) is None or bucket.seq != put.bucket_seq:
+                continue
+            if put.replaces is None and (change := transactions.put_unread(bucket, put.new)):
+                planned[index] = change
+            else:
+                to_read[index] = put
+        if to_read:
+            self._proposer.refresh()
+            current = self._raft_node.read(methodcaller("rows_at", [put.row_key for put in to_read.values()]))
+            for index, put in to_read.items():
+                if change := self._plan_over(current.get(put.row_key), buckets[put.bucket], put):
+                    planned[index] = change
+        return {
+            index: change for index, change in planned.items()
+            if all(len(value or "") <= MAX_VALUE_BYTES for _, value in change.txn.rows)
+        }
+
+    def _plan_over(self, current: Row | None, bucket: BucketInfo, put: Put) -> Change | None:
+        if put.replaces not in (None, ABSENT if current is None else current.seq):
+            return None
+        state = KeyState.of_rows(bucket, put.new.key, current, self._scan_key)
+        try:
+            return transactions.put(state, put.new.replace(at=max(put.new.at, self._stamp_ms())))
+        except (transactions.NoObjectLock, transactions.NotEncrypted):
+            return None
 
     def remove(self, name: str, key: str) -> None:
         """Remove a key, or add a delete marker if the bucket is versioned. Raises NotFound, Refused."""
@@ -117,22 +192,10 @@ class Objects:
                 raise errors.NotFound(f"there is no {key[:200]!r} in the bucket {name}")
             return transactions.delete(state, self._stamp_ms())
 
-        self._change(name, [key], decide)
+        self._change(name, key, decide)
 
-    def _change(self, name: str, keys: list[str], decide: Callable[[KeyState], Change]) -> None:
-        """Try all keys at once. Those that conflict then wait for their turns."""
-        def plan(row_keys: list[RowKey]) -> list[Change]:
-            bucket, current = self.bucket(name), self._raft_node.read(methodcaller("rows_at", row_keys))
-            return [decide(KeyState.of_rows(bucket, it.key, current.get(it), self._scan_key)) for it in row_keys]
+    def _change(self, name: str, key: str, decide: Callable[[KeyState], Change]) -> None:
+        def plan() -> Change:
+            return decide(KeyState.of_rows(self.bucket(name), key, self._row(row_key), self._scan_key))
 
-        def commit_in_turn(row_key: RowKey) -> None:
-            self.turns.commit(row_key, lambda: plan([row_key])[0], self._proposer.commit)
-
-        pending = [RowKey(OBJECT, name, key) for key in keys]
-        if len(pending) > 1:
-            changes = [change.txn._replace(turn=NEWCOMER) for change in plan(pending)]
-            outcomes = [outcome for batch in batches(changes) for outcome in self._proposer.commit_all(batch)]
-            for outcome in outcomes:
-                check_outcome(outcome)
-            pending = [it for it, outcome in zip(pending, outcomes, strict=True) if isinstance(outcome, RowKey)]
-        green.run_all("objects", [partial(commit_in_turn, it) for it in pending])
+        self.turns.commit(row_key := RowKey(OBJECT, name, key), plan, self._proposer.commit)

@@ -1,11 +1,12 @@
-"""Parses the record stream of a STORE request: files, directories and symlinks."""
+"""Reads what a client uploads: the records of files, directories and symlinks. It hears of the progress meanwhile."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import stat
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 
 from p2pfs import errors
 from p2pfs.core.ipld.balanced import DagLink
@@ -15,11 +16,12 @@ from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.protocol.wire import Line
 from p2pfs.local_tree import ReadFailed, stat_attributes
 from p2pfs.net.server import Session
-from p2pfs.node.content.record_source import PartReader, next_record
+from p2pfs.node.services import Services
 from p2pfs.node.transfer.chunking import add_descriptor, add_live_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
 from p2pfs.node.transfer.intake import BytesSource, Intake
 from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.node.transfer.progress import report_progress
 from p2pfs.node.transfer.socket_source import SocketSource
 
 MAX_DEPTH = 512
@@ -27,10 +29,89 @@ NON_ENTRY_RECORDS = ("PART", "LIVE", "META")
 """Records that do not start an entry."""
 
 
-class RecordParser:
-    """Reads the root entry of a STORE: a file, a directory tree or a symlink."""
+def new_intake(services: Services, session: Session, ingest: Ingest | None = None) -> Intake:
+    """Create the reading side of a client's upload. Raises Busy if the node is overloaded."""
+    services.paced_buffers.refuse_overload()
+    intake = Intake(services.paced_buffers.share_for(session.quota_key), services.spool, ingest)
+    session.is_paused = lambda: intake.is_waiting
+    return intake
 
-    def __init__(self, session: Session, ingest: Ingest, intake: Intake, wants_sha256: bool, wants_md5: bool) -> None:
+
+def ingest_progress(session: Session, ingest: Ingest) -> contextlib.AbstractContextManager[None]:
+    """Report progress during a `with` block, and abort the ingest if the client disconnects."""
+    return report_progress(session, lambda: {"bytes": ingest.bytes, "new_bytes": ingest.new_bytes}, ingest.fail)
+
+
+@contextlib.contextmanager
+def reading_own_blocks() -> Iterator[None]:
+    """A store reads back only what its client has sent, so another try can replace a block that is out of reach."""
+    try:
+        yield
+    except (errors.NotFound, errors.Unavailable) as error:
+        raise errors.TooFewNodes(f"{error}; store it again") from error
+
+
+class PartReader:
+    """A file's PART records, up to its END, as a `Source`."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._remaining = 0
+        self._silent_s = 0.0
+        self.is_eof = False
+        self.is_dropped = False
+
+    def read_arrived(self, view: memoryview) -> int:
+        """See `Source.read_arrived`."""
+        done = 0
+        while done < len(view) and self._has_part():
+            wanted = view[done : done + self._remaining]
+            count = self._session.record_arrived(wanted)
+            self._remaining -= count
+            done += count
+            if count < len(wanted):
+                break
+        return done
+
+    def _has_part(self) -> bool:
+        while not self.is_eof and not self._remaining and self._session.has_record():
+            record = self._session.next_record()
+            if record.verb.name in ("END", "DROP"):
+                self.is_eof = True
+                self.is_dropped = record.verb.name == "DROP"
+            elif record.verb.name == "PART":
+                self._remaining = record.length
+            else:
+                raise errors.ProtocolError(f"{record.verb.name} is not allowed inside a file")
+        return bool(self._remaining)
+
+    def wait(self, size: int, seconds: float) -> bool:
+        """See `Source.wait`. Raises DeadlinePassed, Unreachable."""
+        stream, start = self._session.stream, time.monotonic()
+        limit_s = stream.limits.record_s
+        if stream.can_read() if self._remaining else stream.has_line():
+            is_ready = True
+        else:
+            is_ready = stream.await_data(min(seconds, limit_s))
+        self._silent_s = 0.0 if is_ready else self._silent_s + time.monotonic() - start
+        if self._silent_s >= limit_s:
+            raise errors.DeadlinePassed(f"{stream.peer_name} sent nothing for {limit_s:g} s")
+        return is_ready
+
+
+def _next_record(session: Session, intake: Intake) -> Line:
+    """Like `Session.next_record`, but the intake waits for the client."""
+    if not session.has_record():
+        intake.wait(PartReader(session), 1)
+    return session.next_record()
+
+
+class RecordParser:
+    """Reads the root entry of a request: a file, a directory tree or a symlink."""
+
+    def __init__(
+        self, session: Session, ingest: Ingest, intake: Intake, wants_sha256: bool, wants_md5: bool = False
+    ) -> None:
         self._session = session
         self._ingest = ingest
         self._intake = intake
@@ -44,12 +125,12 @@ class RecordParser:
         """Attributes of the next entry."""
         self._is_dropped = False
         self.checksums: dict[str, str] = {}
-        """The digests that the option `md5` or a SOCKET record asked for."""
+        """The digests that `wants_md5` or a SOCKET record asked for."""
 
     def read(self) -> tuple[DagLink, str | None]:
         """Return the root's link and, for a file, its plain SHA-256. Re-raises the error of any entry."""
         while True:
-            record = next_record(self._session, self._intake)
+            record = _next_record(self._session, self._intake)
             self._ingest.check()
             self._is_dropped = False
             self._handle(record)
@@ -60,7 +141,7 @@ class RecordParser:
 
     def read_notes(self) -> PinNotes:
         """Read the record that follows the root, and add the files that this node had to skip."""
-        while (record := next_record(self._session, self._intake)).verb.name != "NOTES":
+        while (record := _next_record(self._session, self._intake)).verb.name != "NOTES":
             if record.verb.name != "PART" or record.length:
                 raise errors.ProtocolError(f"{record.verb.name} is not allowed here")
         notes = PinNotes(not record.args[0], self._session.record_body(record))

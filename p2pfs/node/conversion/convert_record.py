@@ -16,12 +16,12 @@ from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.pieces import MIN_LEAF_BYTES
 from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.content.ingest_setup import ingest_arguments, open_ingest
 from p2pfs.node.content.redundancy_policy import require_capacity
-from p2pfs.node.content.replicate_and_pin import BATCH_SIZE, ensure_replicated, renew_leases
 from p2pfs.node.conversion.budget import ConversionBudget, Demand
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.converting_ingest import ConvertingIngest
+from p2pfs.node.stripes.find_blocks import BATCH_SIZE
+from p2pfs.node.upload import Upload
 
 _UNREADABLE = errors.NotFound, errors.Unavailable, errors.Corrupt
 
@@ -32,7 +32,7 @@ def convert_content(
     """Return the fields with which the record may drop its old layout. Raises P2pfsError with the reason to wait.
 
     If the budget was too small, they are still pending, and let go of the old layout only where there is a new one.
-    The confirmed copies stay until the caller closes `until_commit`.
+    The uploads stay open until the caller closes `until_commit`.
     """
     old, policy = Protection.of(pin), Protection.of(pin).policy
     new = Protection(policy.replicas)
@@ -40,7 +40,9 @@ def convert_content(
         new = _write_stripes(services, pin, policy, budget, until_commit)
     if new.is_pending:
         return new
-    until_commit.enter_context(services.replicator.uncommitted.holding())
+    # This upload writes nothing. While it is open, the replicas that are confirmed below do not count as surplus.
+    upload = until_commit.enter_context(services.uploads.open_upload(policy, has_stripes=False))
+    until_commit.enter_context(upload.committing())
     unstriped = _striped_leaves(services, pin.cid, old.map)
     for stripes in _stripes(services, new.map):
         unstriped.difference_update(leaf for it in stripes for leaf in it.leaves)
@@ -72,16 +74,15 @@ def _write_stripes(
     services.stripes.here.record_parity()
     ingest = ConvertingIngest(
         services.stripes, policy, budget_bytes, lambda: chain.from_iterable(_stripes(services, old_map)),
-        services.audit.pace.throttle, **ingest_arguments(services, {}, policy),
+        services.audit.pace.throttle, **services.uploads.ingest_arguments(policy),
     )
     try:
-        with open_ingest(ingest):
-            with contextlib.suppress(*_UNREADABLE):  # the leaves of a lost map are coded again
-                ingest.resume()
-            earlier = set(ingest.leaves)
-            ensure_replicated(services, ingest, pin.cid)
-            renew_leases(services, ingest)
-            until_commit.enter_context(services.replicator.uncommitted.holding(ingest.relied_since))
+        upload = until_commit.enter_context(Upload(services.uploads, policy, ingest))
+        with contextlib.suppress(*_UNREADABLE):  # the leaves of a lost map are coded again
+            ingest.resume()
+        earlier = set(ingest.leaves)
+        upload.include(pin.cid)
+        until_commit.enter_context(upload.committing())
     finally:
         budget.give_back(demand, ingest.budget_bytes)
     assert ingest.coding is not None

@@ -18,15 +18,14 @@ from p2pfs.core.conversion import Protection, why_not_now
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.redundancy import Coding
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.survival import survival_of
-from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
-from p2pfs.node.content.replicate_and_pin import ensure_replicated, find_incomplete, renew_leases
 from p2pfs.node.meta.gc_roots import ORIGIN
 from p2pfs.node.meta.pending_records import PAGE, Record
 from p2pfs.node.services import Services
+from p2pfs.node.stripes.find_blocks import find_incomplete
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +40,7 @@ def renew_maps(services: Services) -> float:
     coded = [it.pin for it in services.audit.lost_pins if Protection.of(it.pin).map]
     if coded and services.audit.is_current:
         with contextlib.suppress(errors.Unreachable):  # no Raft leader, or the buckets are closed
-            incomplete = find_incomplete(services, list(dict.fromkeys(pin.cid for pin in coded)))
+            incomplete = find_incomplete(services.stripes, list(dict.fromkeys(pin.cid for pin in coded)))
             for record in _records(services, [pin for pin in coded if pin.cid not in incomplete]):
                 try:
                     with contextlib.ExitStack() as until_commit:
@@ -96,11 +95,9 @@ def _renew(services: Services, record: Record, until_commit: contextlib.ExitStac
     ):
         if _unchanged(services, record) is None:
             return
-        ingest = new_ingest(services, {}, Redundancy.of_replicas(old.policy.replicas))
-        with open_ingest(ingest):
-            ensure_replicated(services, ingest, record.pin.cid)
-            renew_leases(services, ingest)
-            until_commit.enter_context(services.replicator.uncommitted.holding(ingest.relied_since))
+        upload = until_commit.enter_context(services.uploads.open_upload(old.policy, has_stripes=False))
+        upload.include(record.pin.cid)
+        until_commit.enter_context(upload.committing())
         new = Protection(old.policy.replicas).towards(old.policy)
     if new != old and (current := _unchanged(services, record)):
         services.conversions.change([(current, new)])

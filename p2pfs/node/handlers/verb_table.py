@@ -21,10 +21,17 @@ from p2pfs.node.handlers.admin import (
     mirrors,
     status,
 )
-from p2pfs.node.handlers.buckets import apply, ledger_rows, manage_buckets, read_objects, snapshot, write_objects
+from p2pfs.node.handlers.buckets import (
+    apply,
+    ledger_rows,
+    manage_buckets,
+    read_objects,
+    snapshot,
+    upload_object,
+    write_objects,
+)
 from p2pfs.node.handlers.content import (
     change_redundancy,
-    compose,
     import_car,
     mirror_feed,
     notes,
@@ -127,10 +134,10 @@ HANDLERS: dict[str, Handler] = {
     "SHARED": share_links.shared,
     "ROWS": ledger_rows.rows,
     "CHANGE": ledger_rows.change,
+    "UPLOAD": upload_object.upload_object,
     "WRITE": write_objects.write,
     "OBJECTS": read_objects.objects,
     "LEAVES": read_objects.leaves,
-    "COMPOSE": compose.compose,
     "OBJECT": write_objects.put_object,
     "OBJECTWITHKEY": write_objects.put_encrypted_object,
     "PRIVATEOBJECT": write_objects.put_private_object,

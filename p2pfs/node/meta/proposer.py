@@ -5,6 +5,7 @@ Concurrent requests are batched: they share one message, one proposal and one di
 
 from __future__ import annotations
 
+import math
 import random
 import time
 from collections.abc import Callable, Iterable, Sequence
@@ -56,8 +57,8 @@ class Proposer:
         known.
         """
         self.leader_is_silent = green.Event()
-        self.on_undecided: Callable[[], None] = lambda: None
-        """Called when a change fails in such a way that it may still be applied. It must not block."""
+        self.undecided_at = -math.inf
+        """When a change last failed in such a way that it may still be applied, by `since_boot_s`."""
         self.max_backlog = MAX_BACKLOG
         """The limit on each webhook's undelivered events while this node leads."""
         self._raft_node = raft_node
@@ -99,7 +100,7 @@ class Proposer:
             outcomes = self._forward_batcher.submit(changes, LEADER_TIMEOUT_S + COMMIT_S)
         except (errors.Unreachable, errors.DeadlinePassed) as error:
             if not isinstance(error, errors.Unready):
-                self.on_undecided()
+                self.undecided_at = since_boot_s()
             raise
         self._raft_node.tail.sync()  # outside the batch, so that the next one is committed meanwhile
         return outcomes

@@ -15,11 +15,11 @@ from p2pfs.core.mirror.messages import FRAME, MAX_PULLED
 from p2pfs.core.mirror.records import distinct
 from p2pfs.core.protocol import block_batch, wire
 from p2pfs.net.client_connection import ResponseStream
-from p2pfs.node.content.replicate_and_pin import ensure_all_replicated, find_blocks, renew_leases
 from p2pfs.node.mirror.cluster_link import CONNECTIONS, ClusterLink
 from p2pfs.node.mirror.copy import Copy, batched
 from p2pfs.node.mirror.source import for_each
-from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.stripes.find_blocks import find_blocks
+from p2pfs.node.upload import Upload
 from p2pfs.store.blocks.io_jobs import LeafData
 
 RUN_BYTES = 32 << 20
@@ -32,23 +32,21 @@ UNREADABLE = errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malform
 
 
 class BlockPull:
-    """Copies DAGs into one ingest. Every block is checked against its CID before it is stored under that name."""
+    """Copies DAGs into one upload. Every block is checked against its CID before it is stored under that name."""
 
-    def __init__(self, copy: Copy, link: ClusterLink, ingest: Ingest) -> None:
+    def __init__(self, copy: Copy, link: ClusterLink, upload: Upload) -> None:
         self._copy = copy
         self._services = copy.services
         self._link = link
-        self._ingest = ingest
+        self._upload, self._ingest = upload, upload.ingest
         self._refusals: collections.deque[tuple[CID, str]] = collections.deque(maxlen=MAX_PULLED)
 
     def run(self, roots: Mapping[CID, int]) -> dict[CID, str]:
-        """Make roots of these sizes durable. Return those that stay incomplete, with the reasons."""
+        """Add roots of these sizes to the upload. Return those that stay incomplete, with the reasons."""
         for sizes in self._walk(roots):
             self._fetch_missing(sizes)
         self._ingest.flush()
-        incomplete = ensure_all_replicated(self._services, self._ingest, list(roots))
-        if len(incomplete) < len(roots):
-            renew_leases(self._services, self._ingest)
+        incomplete = self._upload.include_all(list(roots))
         refusals = {str(cid): reason for cid, reason in self._refusals}
         return {
             root: next((reason for cid, reason in refusals.items() if cid in text), text)
@@ -92,7 +90,7 @@ class BlockPull:
         limit = min(RUN_BYTES, RUN_S * self._copy.mirror.rate or RUN_BYTES)
         runs: dict[int, collections.deque[CID]] = collections.defaultdict(collections.deque)
         offset = 0
-        for cid in find_blocks(self._services, list(sizes))[1] if sizes else ():
+        for cid in find_blocks(self._services.stripes, list(sizes))[1] if sizes else ():
             runs[offset // limit].append(cid)
             offset += min(sizes[cid], wire.MAX_BLOCK) * cid.is_leaf
         for_each(runs.values(), self._fetch_run, min(len(runs), CONNECTIONS))

@@ -20,22 +20,21 @@ from p2pfs.core.mirror import history
 from p2pfs.core.mirror.messages import PAGE_ROWS, Coverage
 from p2pfs.core.mirror.records import PIN_GROUPS
 from p2pfs.core.mirror.source_rows import LEDGER_KINDS, checked, is_same
-from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.node.content.bucket_parity import bucket_policies
-from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
-from p2pfs.node.content.replicate_and_pin import find_incomplete
+from p2pfs.core.redundancy import Redundancy
+from p2pfs.node.content.redundancy_policy import bucket_policies
 from p2pfs.node.mirror.block_pull import BlockPull
 from p2pfs.node.mirror.cluster_link import CONNECTIONS, ClusterLink
 from p2pfs.node.mirror.copy import BATCH_ROWS, MAX_BUCKETS, Copy, batched
 from p2pfs.node.mirror.feed import without_plain_secret
 from p2pfs.node.mirror.source import Depth, Period, capacity_bytes, for_each, too_large
+from p2pfs.node.stripes.find_blocks import find_incomplete
 
 UNIT_BYTES = 64 << 20
 """Small contents are copied together up to this size."""
 MAX_COMPARISONS = 3
 CHAINED = "the pins, access keys, bucket settings and history of the mirrors that the source has itself"
 Unit = tuple[Redundancy, dict[CID, list[Row]]]
-"""Contents that share an ingest, each with the rows that name it."""
+"""Contents that share an upload, each with the rows that name it."""
 
 
 class ClusterSource:
@@ -196,7 +195,7 @@ class _Round:
         kept = {row for row in roots if is_same(row, current.get(row.row_key))}
         failed = copy.stored_failures(it.row_key for it in kept)
         doubted = [it for it in kept if self._depth == Depth.VERIFY or copy.mirror.failure_key(it.row_key) in failed]
-        incomplete = find_incomplete(self._services, [roots[it] for it in doubted])
+        incomplete = find_incomplete(self._services.stripes, [roots[it] for it in doubted])
         copy.note(repaired=copy.progress.repaired + sum(roots[it] in incomplete for it in doubted))
         return {row: root for row, root in roots.items() if row not in kept or root in incomplete}
 
@@ -223,20 +222,17 @@ class _Round:
         policy, by_root = unit
         first, capacity = next(iter(by_root)), capacity_bytes(self._services, policy)
         has_map = len(by_root) == 1 and self._services.stripes.needs_map(policy, _size(by_root[first]), first.is_leaf)
-        ingest = new_ingest(self._services, {}, policy if has_map else Redundancy.of_replicas(policy.replicas))
-        with open_ingest(ingest):
-            pull, sizes = BlockPull(self._copy, self._link, ingest), {it: _size(by_root[it]) for it in by_root}
+        with self._services.uploads.open_upload(policy, has_stripes=has_map) as upload:
+            pull, sizes = BlockPull(self._copy, self._link, upload), {it: _size(by_root[it]) for it in by_root}
             incomplete = {
                 root: too_large(size, capacity) for root, size in sizes.items()
                 if size > capacity and not root.is_leaf and pull.exceeds(root, capacity)
             }
             incomplete |= pull.run({root: size for root, size in sizes.items() if root not in incomplete})
-            ingest.commit()
-            fields = redundancy_fields(policy, ingest.coding or (Coding(policy) if policy.is_coded else None))
-            self._copy.write(
-                row._replace(value=dump_value(value_of(row) | fields))
-                for root, rows in by_root.items() if root not in incomplete for row in rows
-            )
+            if complete := [row for root, rows in by_root.items() if root not in incomplete for row in rows]:
+                with upload.committing():
+                    fields = redundancy_fields(policy, upload.coding)
+                    self._copy.write(row._replace(value=dump_value(value_of(row) | fields)) for row in complete)
         self._copy.fail({row.row_key: reason for root, reason in incomplete.items() for row in by_root[root]})
 
 

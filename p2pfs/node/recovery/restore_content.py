@@ -16,8 +16,6 @@ from p2pfs.core.ledger_merge import content_cid
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
-from p2pfs.node.content.replicate_and_pin import ensure_all_replicated, renew_leases
 from p2pfs.node.services import Services
 
 
@@ -39,7 +37,7 @@ def needs_map(services: Services, row: Row, policy: Redundancy) -> bool:
 
 @contextlib.contextmanager
 def restore_content(services: Services, rows: Sequence[Row], policy: Redundancy) -> Iterator[RestoredContent]:
-    """Store the rows' content with this policy, and renew its leases during the `with` block.
+    """Store the rows' content with this policy, in an upload whose records the `with` block commits.
 
     A row that `needs_map` must be the only one. Existing stripes are reused. Raises TooFewNodes, NoSpace, Refused.
     """
@@ -50,15 +48,12 @@ def restore_content(services: Services, rows: Sequence[Row], policy: Redundancy)
     for stripe_map in _named_maps(rows):
         services.stripes.preload(stripe_map)
     has_map = len(roots) == 1 and needs_map(services, rows[0], policy)
-    ingest = new_ingest(services, {}, policy if has_map else Redundancy.of_replicas(policy.replicas))
-    with open_ingest(ingest):
-        incomplete = ensure_all_replicated(services, ingest, roots)
+    with services.uploads.open_upload(policy, has_stripes=has_map) as upload:
+        incomplete = upload.include_all(roots)
         if incomplete and _finds_orphaned_maps(services):
-            incomplete = ensure_all_replicated(services, ingest, list(incomplete))
-        if len(incomplete) < len(roots):
-            renew_leases(services, ingest)
-        ingest.commit()
-        yield RestoredContent(ingest.coding or (Coding(policy) if policy.is_coded else None), incomplete)
+            incomplete = upload.include_all(list(incomplete))
+        with upload.committing() if len(incomplete) < len(roots) else contextlib.nullcontext():
+            yield RestoredContent(upload.coding, incomplete)
 
 
 def _finds_orphaned_maps(services: Services) -> bool:

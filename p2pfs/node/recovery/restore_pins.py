@@ -13,7 +13,7 @@ from p2pfs.core.meta.pins import Pin
 from p2pfs.core.mirror.source_rows import pin_of
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.net.handler_session import Session
-from p2pfs.node.content.ingest_setup import MAX_CLOCK_SKEW_S
+from p2pfs.node.content.pin_upload import MAX_CLOCK_SKEW_S
 from p2pfs.node.content.redundancy_policy import requested_policy
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.pins.retention import with_notes

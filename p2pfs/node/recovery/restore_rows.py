@@ -17,7 +17,7 @@ from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import ABSENT, FULL, MIRRORED, Row, RowKey, Txn, value_of
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.handler_session import Session
-from p2pfs.node.content.bucket_parity import bucket_policies, check_setting
+from p2pfs.node.content.redundancy_policy import bucket_policies, check_setting
 from p2pfs.node.meta.ledger_bulk import retry, submit
 from p2pfs.node.recovery.restore_content import RestoredContent, needs_map, restore_content, with_coding
 from p2pfs.node.services import Services

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import functools
+import itertools
+import logging
 import time
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Unpack
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.balanced import Block
@@ -23,14 +26,15 @@ from p2pfs.node.stripes.leaf_planner import LeafPlanner, Plan
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.stripes.reuse import StripeReuse
 from p2pfs.node.stripes.stripe_judge import StripeJudge
-from p2pfs.node.stripes.stripe_leases import renew_all, renew_mapped
 from p2pfs.node.transfer.buffers import CHECK_S, SMALL
-from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.transfer.ingest import Ingest, IngestArguments
 from p2pfs.node.transfer.local_store import Block as Leaf
 from p2pfs.node.transfer.replicate import Replicas
 from p2pfs.pacing.spool import Spool
 from p2pfs.store.blocks.direct_io import new_buffer
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData, hash_leaves
+
+log = logging.getLogger(__name__)
 
 MAX_SEEN_LEAVES = 65536
 """A leaf that repeats after more leaves than this may end up in two stripes."""
@@ -46,7 +50,8 @@ class CodedIngest(Ingest):
     buffers_per_batch = 4
 
     def __init__(
-        self, stripes: StripeStore, policy: Redundancy, write_quorum: int, may_code: bool, **ingest: Any
+        self, stripes: StripeStore, policy: Redundancy, write_quorum: int, may_code: bool,
+        **ingest: Unpack[IngestArguments],
     ) -> None:
         """Unless `may_code`, everything gets replicas and is converted later. `ingest` are the base's arguments."""
         super().__init__(**ingest)
@@ -71,7 +76,6 @@ class CodedIngest(Ingest):
         """Whether some leaves have to be converted later."""
         self._is_finished = False
         self._first_topology = self._exchange.topology()
-        self._renewal.on_round = lambda: renew_all(stripes, self._map, self._open, self._reuse.candidates)
 
     def _is_durable(self, topology: Topology, stripe: Stripe, locations: Locations) -> bool:
         if (survival := self._judge.survival_if_durable(topology, stripe, locations)) is None:
@@ -139,7 +143,7 @@ class CodedIngest(Ingest):
     def keep_unpinned(self) -> None:
         """See `Ingest.keep_unpinned`."""
         self.flush()
-        for leaf in [stripe.cut for _, stripe, _ in renew_mapped(self._stripes, self._map) if stripe.cut]:
+        for leaf in [stripe.cut for _, stripe, _ in self._renew_mapped() if stripe.cut]:
             self._replicate_leaf(leaf, self._read(leaf))
 
     def _in_background(self, work: Callable[[], None]) -> None:
@@ -359,7 +363,7 @@ class CodedIngest(Ingest):
         """Complete the stripes and the map, and then see `Ingest.renew`."""
         if not self._is_finished:
             self._finish()
-        elif self.is_outdated:
+        else:
             self._replicate_weak_stripes(self.coding.map if self.coding else None)
         super().renew(repair)
 
@@ -391,14 +395,34 @@ class CodedIngest(Ingest):
 
     # --- checks before the commit --------------------------------------------------------------------
 
-    def confirm_map(self, root: CID) -> None:
-        """Check the stripes of an earlier store as at its end, instead of adding leaves. Raises NotFound."""
-        self._map.link(root)
-        self._replicate_weak_stripes(root)
+    def adopt_map(self, coding: Coding) -> None:
+        """Take the stripes of an earlier upload instead of adding leaves. `renew` checks them."""
+        assert coding.map is not None
+        self._map.link(coding.map)
+        self.coding, self._is_finished = coding, True
+
+    def _renew_stripes(self) -> None:
+        """Also renew the open stripes, and the existing ones that may yet be taken over. Only log a failure."""
+        self._exchange.ask([(id, it) for stripe in self._open for it, id in stripe.members.items() if id], "renew")
+        try:
+            self._exchange.locate(self._exchange.topology(), self._reuse.candidates, "renew")
+            with contextlib.suppress(errors.NotFound, errors.Unavailable):  # a map block that is still being written
+                collections.deque(self._renew_mapped(), maxlen=0)
+        except errors.P2pfsError as error:  # the next round tries again, and the end of the store checks every stripe
+            log.warning("cannot renew the leases of a store's stripes: %s", error)
+
+    def _renew_mapped(self) -> Iterator[tuple[Topology, Stripe, Locations]]:
+        """Renew the stripes so far, and yield where their blocks are. Raises NotFound for a block of the map."""
+        unwritten, roots = list(self._map.stripes), list(self._map.maps)
+        written = (content.stripes for _, content in stripe_map.walk(self._stripes.fetcher.branch, roots))
+        for stripes in itertools.chain([unwritten], written):
+            topology = self._exchange.topology()
+            located = self._exchange.locate(topology, stripes, "renew")
+            yield from ((topology, stripe, located.of(stripe)) for stripe in stripes)
 
     def _replicate_weak_stripes(self, root: CID | None) -> None:
         """Check all stripes again, because members may have failed since. Raises NotFound if one cannot be read."""
-        for topology, stripe, locations in renew_mapped(self._stripes, self._map):
+        for topology, stripe, locations in self._renew_mapped():
             if not self._is_durable(topology, stripe, locations):
                 if root:  # a lost leaf is rebuilt by the index, from which a walk removes maps without a pin
                     self._stripes.preload(root)
@@ -406,9 +430,10 @@ class CodedIngest(Ingest):
                 for block in stripe.data:
                     self._replicate_leaf(block, self._read(block))
 
-    def _require_readable(self) -> None:
-        super()._require_readable()
-        for topology, stripe, locations in renew_mapped(self._stripes, self._map):
+    def require_readable(self) -> None:
+        """See `Ingest.require_readable`."""
+        super().require_readable()
+        for topology, stripe, locations in self._renew_mapped():
             if survival_of(topology, stripe.policy, locations).disks < 0:
                 raise errors.TooFewNodes("a stripe of this upload was lost with a disk; store it again")
 

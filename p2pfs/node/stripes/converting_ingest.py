@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import Any
+from typing import Unpack
 
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash
@@ -15,6 +15,7 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations
 from p2pfs.node.stripes.coded_ingest import CodedIngest
 from p2pfs.node.stripes.components import StripeStore
+from p2pfs.node.transfer.ingest import IngestArguments
 
 BATCH_STRIPES = 256
 
@@ -24,7 +25,7 @@ class ConvertingIngest(CodedIngest):
 
     def __init__(
         self, stripes: StripeStore, policy: Redundancy, budget_bytes: int, old: Callable[[], Iterable[Stripe]],
-        throttle: Callable[[int], None], **ingest: Any,
+        throttle: Callable[[int], None], **ingest: Unpack[IngestArguments],
     ) -> None:
         """No stripe is opened after `budget_bytes` of leaves. `old` lists the stripes that the content has so far.
 

@@ -1,15 +1,18 @@
-"""Renews the leases on a long-running store's blocks, so that they are not garbage-collected before they are pinned.
+"""Keeps the blocks of uploads from being collected until their records are committed.
 
-A block's lease lasts `gc_grace` from its last write or renewal. Until there is a pin, nothing else protects it.
+A block's lease lasts `gc_grace` from its last write or renewal, so an open upload renews its blocks (`LeaseRenewal`).
+`Uncommitted` has the writes that count for `node/repair/horizon.py` although they hold no leases.
 """
 
 from __future__ import annotations
 
 import collections
+import contextlib
 import math
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
@@ -34,6 +37,8 @@ during the store, as long as it is at least four times this.
 MIN_INTERVAL_S = 0.25
 POLL_S = 1.0
 """A shortened grace period takes effect within this time, or within a quarter of the leases' age if that is longer."""
+SEQUEL_S = 60.0
+"""How long an upload that ends without a record still counts, since the client's next request may bring it."""
 
 
 def interval_s(grace_s: float) -> float:
@@ -52,9 +57,11 @@ class LeaseRenewal:
     def __init__(
         self, local: LocalStore, cluster: Cluster, replicas: int, get_interval_s: Callable[[], float],
         fail: Callable[[str, BaseException], None], temp_dir: Path | None = None,
+        on_round: Callable[[], object] = bool, in_background: bool = True,
     ) -> None:
         """`replicas` is the replica count, which may be raised later. `fail` is called with an error that ends the
-        store. `temp_dir` is the directory for a long block list.
+        store. `temp_dir` is the directory for a long block list. `on_round` renews the store's other leases, each
+        time that these are due. Without `in_background`, only `finish` renews.
         """
         self._local = local
         self._cluster = cluster
@@ -63,8 +70,7 @@ class LeaseRenewal:
         self._fail = fail
         self._rows = tempfile.SpooledTemporaryFile(MEMORY_BYTES, dir=str(temp_dir) if temp_dir else None)  # noqa: SIM115  # closed by `close`
         self._size = 0
-        self.on_round: Callable[[], object] = bool
-        """Renews the store's other leases, each time that these are due."""
+        self._on_round = on_round
         self._unresponsive: set[str] = set()
         """Members that did not respond in this round. They are skipped until the next round."""
         self.started = self._renewed = since_boot_s()
@@ -73,7 +79,8 @@ class LeaseRenewal:
         self._order = cluster.order(0)
         """A sample of the placement, to detect membership changes. A member that left took its replicas with it."""
         self._group = green.Group("renewal")
-        self._group.loop("renew", self._step)
+        if in_background:
+            self._group.loop("renew", self._step)
 
     def add(self, cid: CID) -> None:
         """Record a block that was stored. Raises NoSpace."""
@@ -92,7 +99,7 @@ class LeaseRenewal:
             return min(left_s, max(POLL_S, coalesced(age_s / 4)))
         try:
             self.renew()
-            self.on_round()
+            self._on_round()
             self._round_at = self._renewed
         except errors.P2pfsError as error:
             self._fail("renew", error)
@@ -129,7 +136,7 @@ class LeaseRenewal:
         """
         is_due |= self.is_long or self._cluster.order(0) != self._order
         self._order, self._is_finished = self._cluster.order(0), True
-        self._group.close()
+        self._stop_renewing()
         if not is_due or not self._size:
             return None
         return min(self._repair_batch(counts, quorum, repair) for counts in self._renew_batches())
@@ -205,5 +212,75 @@ class LeaseRenewal:
 
     def close(self) -> None:
         """Stop renewing, and discard the block list."""
-        self._group.close()
+        self._stop_renewing()
         self._rows.close()
+
+    def _stop_renewing(self) -> None:
+        if len(self._group):  # closing yields to all other greenlets
+            self._group.close()
+
+
+class _Ended(NamedTuple):
+    """A write that has relied on its copies from `since`, and counts up to `until`."""
+
+    since: float
+    until: float
+
+
+class Uncommitted:
+    """The writes that may yet get a record, apart from open uploads. Times are those of `since_boot_s`."""
+
+    def __init__(self, ledger_writes_since: Callable[[], float] = lambda: math.inf) -> None:
+        """`ledger_writes_since` returns since when this node is writing to its ledger, or infinity."""
+        self._ledger_writes_since = ledger_writes_since
+        self._borrowers: dict[object, float] = {}
+        self._undecided: collections.deque[_Ended] = collections.deque()
+        self._sequels: collections.OrderedDict[object, _Ended] = collections.OrderedDict()
+
+    @contextlib.contextmanager
+    def borrowing(self) -> Iterator[None]:
+        """Note a write that renews nothing, and counts on the records that are live when the `with` block begins."""
+        self._borrowers[key := object()] = since_boot_s()
+        try:
+            yield
+        finally:
+            del self._borrowers[key]
+
+    def borrowed_s(self) -> float | None:
+        """Return for how long the oldest such write has been running, or None if there is none."""
+        return max((since_boot_s() - it for it in self._borrowers.values()), default=None)
+
+    def add_undecided(self, since: float, until: float) -> None:
+        """Count an upload whose commit may still be applied.
+
+        It counts for longer while the ledger's disk is stuck in a write, which may be that commit.
+        """
+        self._expire(now := since_boot_s())
+        while self._undecided and self._undecided[0].until < now:  # merge these, or a stuck disk would let them pile up
+            since = min(since, self._undecided.popleft().since)
+        self._undecided.append(_Ended(since, until))
+
+    def add_sequel(self, since: float, root: CID | None) -> None:
+        """Count an upload for SEQUEL_S, or until `end_sequel` of its root.
+
+        No data depends on this: the next request is an upload of its own, which checks every block. This only keeps
+        `gc --empty-trash` from making that request fail.
+        """
+        self._expire(now := since_boot_s())
+        self._sequels.pop(key := root or object(), None)
+        self._sequels[key] = _Ended(since, now + SEQUEL_S)
+
+    def end_sequel(self, root: CID) -> None:
+        """Note that this root has its record."""
+        self._sequels.pop(root, None)
+
+    def oldest_start(self) -> float:
+        """Return the earliest time from which one of these uploads relies on its copies, or infinity."""
+        self._expire(since_boot_s())
+        return min((write.since for write in (*self._undecided, *self._sequels.values())), default=math.inf)
+
+    def _expire(self, now: float) -> None:
+        while self._sequels and next(iter(self._sequels.values())).until < now:
+            self._sequels.popitem(last=False)
+        while self._undecided and self._undecided[0].until < min(now, self._ledger_writes_since()):
+            self._undecided.popleft()

@@ -1,4 +1,4 @@
-"""The write path of STORE and IMPORT: turns incoming data into blocks, replicates them, and produces a root.
+"""The writing side of an upload: turns incoming data into blocks, replicates them, and produces a root.
 
 Large files arrive leaf by leaf (`chunking.py`, `leaf_ingest.py`). Small files, directories and symlinks arrive whole.
 """
@@ -9,7 +9,7 @@ import contextlib
 import functools
 import os
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any
+from typing import Any, NotRequired, TypedDict
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, DagLink, small_file
@@ -33,8 +33,23 @@ MAX_ROLLBACK_BLOCKS = 65536
 ROLLBACK_WAIT_S = 60.0
 
 
+class IngestArguments(TypedDict):
+    """The arguments of `Ingest` that its subclasses pass on."""
+
+    local: LocalStore
+    replicator: Replicator
+    buffers: BufferPool
+    profile: Profile
+    replicas: int
+    quorum: Callable[[], int]
+    renew_s: NotRequired[Callable[[], float]]
+    predictor: NotRequired[DedupPredictor | None]
+
+
 class Ingest(Work):
-    """One STORE or IMPORT in progress. It stays invisible until the caller creates its pin."""
+    """Gives the blocks of one upload (`node/upload.py`) their replicas."""
+
+    renews_in_background = True
 
     buffers_per_batch = 1
     """How many buffers with consecutive leaves should be passed to `hash_leaves` and `replicate_leaves` together."""
@@ -43,8 +58,12 @@ class Ingest(Work):
         self, local: LocalStore, replicator: Replicator, buffers: BufferPool, profile: Profile,
         replicas: int, quorum: Callable[[], int], dry_run: bool = False,
         renew_s: Callable[[], float] = lambda: MAX_INTERVAL_S, predictor: DedupPredictor | None = None,
+        has_stripe: Callable[[CID], bool] = lambda cid: False,
     ) -> None:
-        """`quorum` returns the current write quorum. `renew_s` returns the interval for renewing the blocks' leases."""
+        """`quorum` returns the current write quorum. `renew_s` returns the interval for renewing the blocks' leases.
+
+        `has_stripe` tells a dry run whether a leaf that its owners lack is stored all the same.
+        """
         super().__init__()
         self.local = local
         self.buffers = buffers
@@ -64,22 +83,19 @@ class Ingest(Work):
         self.quorum = quorum()
         self._quorum_now = quorum
         self._dry_run = dry_run
-        self.has_stripe: Callable[[CID], bool] = lambda cid: False
-        """Tells a dry run whether a leaf that its owners lack is stored all the same."""
+        self._has_stripe = has_stripe
         self._is_owned: Callable[[bytes], bool] = (lambda _: False) if dry_run else replicator.ownership_test(replicas)
         """Returns whether this node should hold a block."""
         self._group = green.Group("ingest", self.fail)
         self._small = SmallWriteBatcher(self.spawn, self._replicate_batch)
         self._written: dict[str, list[tuple[CID, int]]] = {}
-        self._is_committed = False
         self._sources: list[int] = []
         self.skipped: list[dict[str, str]] = []
         """Files that were not stored as requested, for the client. Each has the fields of
         `core.file_selection.SkippedEntry`.
         """
         self._predictor = predictor or DedupPredictor()
-        self._repair: Callable[[CID], None] | None = None
-        self._renewal = replicator.renewal(replicas, renew_s, self.fail)
+        self._renewal = replicator.renewal(replicas, renew_s, self.fail, self._renew_stripes, self.renews_in_background)
 
     # --- greenlets -----------------------------------------------------------------------------------
 
@@ -156,7 +172,7 @@ class Ingest(Work):
     def replicate(self, cid: CID, data: memoryview, hashed: IngestedLeaf | None = None) -> None:
         """Like `add_block`, for a block that is already counted."""
         if self._dry_run:
-            if not self._replicator.held([cid], self._renewal.replicas) and not self.has_stripe(cid):
+            if not self._replicator.held([cid], self._renewal.replicas) and not self._has_stripe(cid):
                 self._count_new(len(data))
             return
         if not cid.is_leaf:
@@ -307,7 +323,7 @@ class Ingest(Work):
         a store that asks for two replicas and began on a single node must not end with one. Raises TooFewNodes if a
         block has no replica.
         """
-        quorum, self._repair = self._quorum_now(), repair
+        quorum = self._quorum_now()
         is_raised = quorum > self.quorum and not self._dry_run
         if is_raised:
             self.quorum = quorum
@@ -316,22 +332,18 @@ class Ingest(Work):
         held = self._renewal.finish(self.quorum, repair, is_raised)
         if held is not None:
             self._count_replicas(held)
-        self._check_after_disk_loss()
+        if self.has_lost_disk:
+            self.require_readable()
 
-    def recheck(self) -> None:
-        """After the commit, repeat `renew` if that is outdated: a member may have drained before it saw the record."""
-        if self._repair and self._is_committed:
-            if self.is_outdated:
-                self.renew(self._repair)
-                self.join()
-            self._check_after_disk_loss()
-        self._repair = None
+    def _renew_stripes(self) -> None:
+        """Called whenever the leases of the replicas are renewed in the background."""
 
-    def _check_after_disk_loss(self) -> None:
-        if self._renewal.has_lost_disk and not self._dry_run:
-            self._require_readable()
+    @property
+    def has_lost_disk(self) -> bool:
+        """Whether a disk of any member has gone since the first block."""
+        return self._renewal.has_lost_disk and not self._dry_run
 
-    def _require_readable(self) -> None:
+    def require_readable(self) -> None:
         """Raise TooFewNodes if a block is gone. Lost redundancy is left to repair, as it is for older content."""
         self._renewal.renew()
 
@@ -345,14 +357,8 @@ class Ingest(Work):
         """See `LeaseRenewal.relied_since`."""
         return self._renewal.relied_since
 
-    def commit(self) -> None:
-        """Disable rollback, because a pin may reference the blocks from now on."""
-        self._is_committed = True
-
     def roll_back(self) -> None:
         """Roll back after running out of space: remove the written blocks, so that the space is usable again."""
-        if self._is_committed:
-            return
         # Wait instead of cancelling: an interrupted native job would leave a block that is not recorded.
         self._group.join(ROLLBACK_WAIT_S)
         self._replicator.roll_back(self._written)
@@ -370,7 +376,8 @@ class Ingest(Work):
 
     def close(self) -> None:
         """Cancel the remaining work, stop renewing leases, and close the source files."""
-        self._group.close()
+        if len(self._group):  # closing yields to all other greenlets
+            self._group.close()
         self._renewal.close()
         while self._sources:
             os.close(self._sources.pop())

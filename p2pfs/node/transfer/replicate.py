@@ -6,7 +6,6 @@ import collections
 import functools
 import itertools
 import logging
-import math
 import time
 import weakref
 from collections.abc import Callable, Iterable, Sequence
@@ -22,12 +21,11 @@ from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol import block_batch
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient
-from p2pfs.node.transfer.block_leases import LeaseRenewal
+from p2pfs.node.transfer.block_leases import LeaseRenewal, Uncommitted
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.node.transfer.concurrent_uploads import ConcurrentUploads
 from p2pfs.node.transfer.have_queries import query_have
 from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.node.transfer.uncommitted import Uncommitted
 from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.blocks.io_jobs import IngestedLeaf
 from p2pfs.store.blocks.store_interface import PutResult
@@ -202,17 +200,17 @@ class _QuorumWrite:
 class Replicator:
     """Replicates blocks. Each write aims for `replicas` replicas, and fails with fewer than `quorum`."""
 
-    def __init__(self, local: LocalStore, cluster: Cluster, temp_dir: Path | None = None) -> None:
+    def __init__(
+        self, local: LocalStore, cluster: Cluster, temp_dir: Path | None = None, uncommitted: Uncommitted | None = None
+    ) -> None:
         """`temp_dir` is a directory for data that does not fit in memory."""
         self._local = local
         self._cluster = cluster
         self._group = green.Group("replicate")
         self._temp_dir = temp_dir
         self._renewals: weakref.WeakSet[LeaseRenewal] = weakref.WeakSet()
-        self.uncommitted = Uncommitted()
+        self.uncommitted = uncommitted or Uncommitted()
         self.uploads = ConcurrentUploads()
-        self.bucket_predictor = DedupPredictor()
-        """Shared by all writes to buckets, because each upload part is a separate store, too short to learn from."""
 
     def ownership_test(self, replicas: int) -> Callable[[Multihash], bool]:
         """Return a predicate for whether this node should hold a block. Native threads may call it."""
@@ -370,10 +368,13 @@ class Replicator:
         return token
 
     def renewal(
-        self, replicas: int, interval_s: Callable[[], float], fail: Callable[[str, BaseException], None]
+        self, replicas: int, interval_s: Callable[[], float], fail: Callable[[str, BaseException], None],
+        on_round: Callable[[], object] = bool, in_background: bool = True,
     ) -> LeaseRenewal:
-        """Return a `LeaseRenewal` that protects a store's blocks until its pin exists."""
-        renewal = LeaseRenewal(self._local, self._cluster, replicas, interval_s, fail, self._temp_dir)
+        """Return a `LeaseRenewal` that protects a store's blocks, and makes it count as running until it is closed."""
+        renewal = LeaseRenewal(
+            self._local, self._cluster, replicas, interval_s, fail, self._temp_dir, on_round, in_background
+        )
         self._renewals.add(renewal)
         return renewal
 
@@ -384,11 +385,6 @@ class Replicator:
     def relied_s(self) -> float:
         """Like `oldest_store_s`, but a store counts only from the last time that it renewed all its copies."""
         return self._age_s(it.relied_since for it in self._renewals if not it.is_closed)
-
-    def keep_relying(self, seconds: float) -> None:
-        """Let the running stores count for this much longer, because one's row may be committed after its end."""
-        since = min((it.relied_since for it in self._renewals if not it.is_closed), default=math.inf)
-        self.uncommitted.keep_counting(since, seconds)
 
     def _age_s(self, starts: Iterable[float]) -> float:
         now = since_boot_s()

@@ -9,7 +9,7 @@ from p2pfs import metrics
 from p2pfs.core.status.dashboard_stats import STEP_S, STEPS, TrafficSample
 from p2pfs.node.worker import Worker
 
-WRITE_VERBS = {"STORE", "IMPORT", "WRITE"}
+WRITE_VERBS = {"STORE", "IMPORT", "UPLOAD", "WRITE"}
 READ_VERBS = {
     "READ", "READS", "OBJECTS", "LEAVES", "FETCH", "POUR", "RESOLVE", "BLOCK", "EXPORT", "READPLAIN", "POURPLAIN",
     "POURHEAD",

@@ -16,10 +16,11 @@ from werkzeug.wrappers import Request
 from devtools.harness.cluster import ROOT, wait_until
 from devtools.harness.mirror import Site
 from p2pfs import errors
-from p2pfs.core.buckets.rows import OBJECT, PART
+from p2pfs.core.buckets.rows import OBJECT, PART, Object
 from p2pfs.core.meta.ledger import RowKey
 from p2pfs.crypt.part_binding import FIELDS
 from p2pfs.gateway.anonymous_access import GuardedNode
+from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster import buckets
 from tests.cluster.encryption.sse_requests import MODES, SSE_KMS, begin, crc32
@@ -57,8 +58,8 @@ def upload(site: Site, kind: str) -> list[Any]:
 
 
 def rearrange(site: Site, kind: str, name: str, parts: Sequence[Any]) -> None:
-    with NodeClient(str(site.node.control)) as node:
-        content = node.uploads.compose([(it["cid"], it["size"]) for it in parts], [""] * len(parts), "vault")
+    with NodeClient(str(site.node.control)) as node, ObjectUpload(node, "vault") as upload:
+        content = upload.compose([Object("", 0, 0, 0, it["cid"], it["size"]) for it in parts])
     sizes = [it["seal"]["size"] for it in parts]
     value = row(site, kind) | {"cid": content.cid, "size": content.size, "blocks": content.blocks, "parts": sizes}
     seal = value["seal"] | {"size": sum(sizes)}

@@ -17,7 +17,7 @@ PART_BYTES = 8 << 20
 PARTS = 16
 DATA_VERBS = {
     "CHANGE", "GET", "GETS", "OBJECTS", "PLACE", "POURHEAD", "PUT", "PUTS", "READ", "ROWS", "STORE", "STOW", "TAKE",
-    "TAKES",
+    "TAKES", "UPLOAD",
 }
 
 
@@ -45,7 +45,7 @@ def test_requests_for_each_part_and_range(tmp_path) -> None:
         s3, listed = S3Client(ports[:1]), ""
         s3("PUT", "/bucket")
         upload = {"uploadId": s3("POST", "/bucket/key", query={"uploads": ""}).texts("UploadId")[0]}
-        with costing_at_most(cluster, STORE=1, CHANGE=1, PUTS=2, STOW=2):
+        with costing_at_most(cluster, UPLOAD=1, PUTS=2, STOW=2):
             for number, part in enumerate(parts, 1):
                 etag = s3("PUT", "/bucket/key", part, {**upload, "partNumber": str(number)}).headers["ETag"]
                 listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"

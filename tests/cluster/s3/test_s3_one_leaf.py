@@ -11,6 +11,7 @@ import pytest
 from devtools.harness.block_copies import block_copies
 from devtools.harness.s3 import S3Client
 from p2pfs.core.meta.ledger import value_of
+from p2pfs.core.protocol.uploads import UploadRequest
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster.buckets import rows, serving
 
@@ -34,7 +35,8 @@ def test_rows_match_those_of_a_store(tmp_path: Path, chunker: str, parity: str, 
             assert set(threads.map(lambda key: s3("PUT", f"/bucket/{key}", contents[key]).status, contents)) == {200}
         for row, (key, data) in zip(rows(cluster[0], "object", "bucket"), contents.items(), strict=True):
             assert s3("GET", f"/bucket/{key}").body == data
-            stored = node.uploads.store_object(lambda _, data=data: (it for it in (data[:1], data[1:])), "bucket")
+            with node.uploads.open_upload(UploadRequest("bucket")) as upload:
+                stored = upload.write(lambda _, data=data: (it for it in (data[:1], data[1:]))).content
             assert tuple(value_of(row).get(name, "") for name in stored._fields) == stored
 
 

@@ -107,7 +107,7 @@ def test_stalled_clients_hold_up_no_other_and_can_continue(node: Node, client: U
 def test_the_body_counts_as_traffic(node: Node, client: Uploader) -> None:
     def received() -> float:
         with NodeClient(str(node.control)) as control:
-            lines = [it for it in control.metrics().splitlines() if "received_bytes" in it and '"STORE"' in it]
+            lines = [it for it in control.metrics().splitlines() if "received_bytes" in it and '"UPLOAD"' in it]
         return sum(float(it.split()[-1]) for it in lines)
 
     before = received()

@@ -20,7 +20,7 @@ from p2pfs import errors, green
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.node.content.ingest_setup import new_ingest
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.reading import download_flusher
 from p2pfs.node.reading.file_download import FileDownload
 from p2pfs.node.reading.reader import Reader
@@ -31,6 +31,7 @@ from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.intake import BytesSource
 from p2pfs.node.transfer.leaf_ingest import FileIngest
 from p2pfs.node.transfer.replicate import MAX_HAVE_MISSES
+from p2pfs.node.upload import Uploads
 from tests.green.trickle import Trickle
 from tests.green.world import ScriptedCluster, block_owned_by_others, ignore_token
 from tests.unit.core.dags import BlockDict, add_file
@@ -200,25 +201,22 @@ def test_holes_are_neither_read_nor_fetched_and_stay_holes(
     reader.close()
 
 
-@pytest.mark.parametrize(("options", "is_shared"), [({}, False), ({"pinned": False}, True)])
-def test_bucket_stores_share_have_statistics(
-    world: ScriptedCluster, options: dict[str, bool], is_shared: bool
-) -> None:
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_bucket_stores_share_have_statistics(world: ScriptedCluster, is_shared: bool) -> None:
     settings = SimpleNamespace(
         replicas=2, parity="off", write_quorum=2, chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600
     )
-    services = SimpleNamespace(
-        config=SimpleNamespace(cluster=settings, storage=settings),
-        cluster=SimpleNamespace(quorum=int, cap_replicas=int),
-        local=world.local, replicator=world.replicator, own_buffers=world.buffers,
+    uploads = Uploads(
+        SimpleNamespace(quorum=int, cap_replicas=int), world.replicator, SimpleNamespace(here=world), None,
+        world.buffers, lambda: SimpleNamespace(cluster=settings, storage=settings), int, float,
     )
     for _ in range(MAX_HAVE_MISSES * len(world.peers)):  # each block goes to at least one peer
-        with closing(new_ingest(services, options)) as work:
+        with closing(uploads.open_upload(Redundancy.of_replicas(2), is_one_of_many=is_shared).ingest) as work:
             file = FileIngest(work, wants_sha256=False)
             add_stream(file, BytesSource(random.randbytes(100_000)), world.intake())
             file.finish()
             work.join()
-    assert all(map(world.replicator.bucket_predictor.should_query, world.peers)) != is_shared
+    assert all(map(uploads._shared_predictor.should_query, world.peers)) != is_shared
     assert (world.buffers.in_use, world.paced.in_use) == (0, 0)
 
 

@@ -43,7 +43,7 @@ from tests.sim.nodes.clusters import (
     stripes_of,
     survival,
 )
-from tests.sim.nodes.uploads import put_in_parts
+from tests.sim.nodes.uploads import put_in_parts, write_without_row
 
 KIB = 1024
 LAYOUTS = pytest.mark.parametrize(("disks", "code"), [([4], "3+1"), ([0, 0, 0], "2+1")])
@@ -179,7 +179,7 @@ def test_every_node_reads_a_leaf_at_once_whether_it_was_sent_the_map_or_not(fold
     def upload(content):
         """Store it without a record, which would lead to its map."""
         with a.client(), NodeClient(str(a.control)) as client:
-            return client.uploads.store_object(lambda _: (it for it in [content]), "bkt").cid
+            return write_without_row(client, content)
 
     a, b, _, d = cluster = start(folder, [0, 0, 0, 0], cluster__parity="2+1")
     cluster.create_bucket("bkt")

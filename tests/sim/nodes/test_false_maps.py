@@ -14,11 +14,12 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes import pieces, stripe_map
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.content.replicate_and_pin import find_blocks
 from p2pfs.node.stripes import codec
+from p2pfs.node.stripes.find_blocks import find_blocks
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.node.stripes.recent_cuts import KEEP_S, MAX_STRIPES_PER_LEAF
 from tests.sim.nodes.clusters import block_of, collect, leaves, read, start, stop, store, stored, stripes_of, verdict
+from tests.sim.nodes.uploads import write_without_row
 
 CODE = Redundancy(2, 1)
 
@@ -119,7 +120,7 @@ def test_they_hide_no_leaf_that_has_no_record_yet(folder):
     cluster.create_bucket("bkt")
     content = leaves(1)
     with a.client(), NodeClient(str(a.control)) as client:
-        cid = client.uploads.store_object(lambda _: (it for it in [content]), "bkt").cid
+        cid = write_without_row(client, content)
     for _ in range(MAX_STRIPES_PER_LEAF):
         import_map(c, content, junk(content))
     assert read(b, cid) == content
@@ -142,5 +143,5 @@ def test_only_a_true_one_makes_a_leaf_count_as_present(folder, blocks):
     a, b, _ = start(folder, [0, 0, 0])
     import_map(a, content := leaves(1), blocks(content))
     cid = CID(RAW, block_of(content))
-    _, missing = b.call(lambda: find_blocks(b.services, [cid]))
+    _, missing = b.call(lambda: find_blocks(b.services.stripes, [cid]))
     assert missing == ([] if blocks is genuine else [cid])

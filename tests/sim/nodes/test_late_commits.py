@@ -1,7 +1,6 @@
 """A copy on which a write counts stays until its row or pin is committed, however long that takes."""
 
 import contextlib
-import json
 import sqlite3
 import time
 
@@ -13,14 +12,14 @@ from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import LOOP, in_background
 from p2pfs import errors
+from p2pfs.client.upload.send import link_object
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.ledger import Txn
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.content import commit_uploads, snapshot_builder
-from p2pfs.node.conversion import convert_record
+from p2pfs.node.handlers.buckets.snapshot import SnapshotBuilder
 from p2pfs.node.stripes.coded_ingest import CodedIngest
-from p2pfs.node.transfer.uncommitted import IDLE_S
+from p2pfs.node.upload import Upload
 from p2pfs.store.meta import catalog_reader
 from tests.sim.nodes.blocks import delete, plant_garbage
 from tests.sim.nodes.buckets import put, with_bucket
@@ -37,7 +36,7 @@ from tests.sim.nodes.clusters import (
     stripes_of,
     survival,
 )
-from tests.sim.nodes.uploads import DATA, KEY, WRITES, upload
+from tests.sim.nodes.uploads import DATA, KEY, WRITES, OpenUpload
 
 SHORT = {"storage__gc_grace": "8s"}
 """Leases are renewed every two seconds, and last for four."""
@@ -74,7 +73,7 @@ def test_the_horizon_stays_before_a_write_whose_commit_waits(folder, verb):
     with Gate(a.services.proposer._forward_batcher, "submit") as committing:
         writing = in_background(lambda: WRITES[verb](client))
         committing.wait()
-        gevent.sleep(IDLE_S + 1)
+        gevent.sleep(6)
         assert not may_drop(a, last := written_at[-1])
     writing()
     assert may_drop(a, last)
@@ -85,23 +84,23 @@ def test_it_stays_before_a_commit_that_may_still_be_applied(folder):
         raise errors.Unreachable("the change may or may not have been applied")
 
     _, a, client = one_machine(folder)
-    change, written_at, a.services.proposer._forward_batcher.submit = upload(client), time.monotonic(), submit
+    upload, written_at, a.services.proposer._forward_batcher.submit = OpenUpload(client), time.monotonic(), submit
     with pytest.raises(errors.Unreachable):
-        client.ledger.change(change)
-    gevent.sleep(IDLE_S + 1)
+        upload.commit()
+    gevent.sleep(6)
     assert not may_drop(a, written_at)
 
 
 def test_it_stays_before_a_commit_that_waits_for_a_frozen_leader(folder):
     def commit():
         with contextlib.suppress(errors.Unreachable):  # its outcome may be unknown
-            client.ledger.change(change)
+            upload.commit()
         ended.append(True)
 
     cluster, ended = start(folder, [0, 0, 0], cluster__parity="2+1"), []
     cluster.create_bucket("bkt")
     a, _, leader = sorted(cluster, key=lambda it: it.services.ledger.status().leader == it.services.cluster.id)
-    change, stored_at = upload(client := NodeClient(str(a.control))), time.monotonic()
+    upload, stored_at = OpenUpload(NodeClient(str(a.control))), time.monotonic()
     leader.pause()
     in_background(commit)
     while not ended:
@@ -114,7 +113,7 @@ def test_it_stays_before_a_conversion_but_only_since_its_last_renewal(folder):
     """Otherwise no member would drop a surplus copy for days."""
     _, a, _ = one_machine(folder, **SHORT)
     store(a, DATA, replicas=2)
-    with Gate(convert_record, "renew_leases") as converting:
+    with Gate(Upload, "finish") as converting:
         a.ask("convert", ["file"], parity="2+2")
         converting.wait()
         written_at, recording = time.monotonic(), Gate(a.services.conversions, "change")
@@ -127,10 +126,10 @@ def test_it_stays_before_a_conversion_but_only_since_its_last_renewal(folder):
 
 def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(folder):
     cluster, a, client = one_machine(folder, **SHORT)
-    change = upload(client, pause_s=1.8)
+    upload = OpenUpload(client, pause_s=1.8)
     before(a.services.proposer._forward_batcher, "submit", lambda: gevent.sleep(3) or lose_blocks(cluster, 4))
     with pytest.raises(errors.TooFewNodes, match="store it again"):
-        client.ledger.change(change)
+        upload.commit()
 
 
 def test_the_stripes_of_a_late_pin_are_checked_again(folder):
@@ -142,29 +141,88 @@ def test_the_stripes_of_a_late_pin_are_checked_again(folder):
 
 
 def test_each_upload_of_the_same_content_counts_until_its_own_commit(folder):
-    cluster, a, client = one_machine(folder)
+    _, a, client = one_machine(folder)
     store(a, DATA, "s3://bkt/late")
-    assert not a.services.replicator.uncommitted, "or it would be checked again at its next change"
-    change = upload(client)
-    assert upload(client) == change
-    client.ledger.change(change)
+    assert a.services.replicator.relied_s() == 0
+    first, second, written_at = OpenUpload(client), OpenUpload(client), time.monotonic()
+    first.commit()
     client.ledger.change(Txn(((KEY, None),)))
-    gevent.sleep(IDLE_S + 1)
+    gevent.sleep(30)
+    assert not may_drop(a, written_at)
+    second.commit()
+    assert may_drop(a, written_at)
+
+
+def test_an_upload_stays_open_after_a_conflict(folder):
+    _, a, client = one_machine(folder)
+    upload, written_at = OpenUpload(client), time.monotonic()
+    assert upload.commit(seen=((KEY, 999),)) == KEY
+    gevent.sleep(30)
+    assert not may_drop(a, written_at)
+    assert isinstance(upload.commit(), int) and read(a, "s3://bkt/late") == DATA
+
+
+def test_an_upload_that_its_gateway_gives_up_holds_nothing_up(folder):
+    _, a, client = one_machine(folder)
+    with OpenUpload(client):
+        written_at = time.monotonic()
+    gevent.sleep(0.1)
+    assert may_drop(a, written_at)
+
+
+def test_a_gateway_that_was_frozen_cannot_commit_what_is_no_longer_protected(folder):
+    _, a, client = one_machine(folder)
+    upload, written_at = OpenUpload(client), time.monotonic()
+    gevent.sleep(70)
+    assert may_drop(a, written_at)
+    with pytest.raises((errors.DeadlinePassed, errors.Unreachable)):
+        upload.commit()
+    assert client.ledger.rows_at([KEY]) == [None]
+
+
+def test_content_for_a_later_request_counts_until_that_or_for_a_minute(folder):
+    def store_unpinned():
+        return client.uploads.store_chunks(lambda _: (it for it in [DATA]), {"pinned": False}).cid, time.monotonic()
+
+    _, a, client = one_machine(folder)
+    cid, written_at = store_unpinned()
+    gevent.sleep(30)
+    assert not may_drop(a, written_at)
+    link_object(client._calls, cid, "s3://bkt/late", False, client._deadline())
+    assert may_drop(a, written_at)
+    _, written_at = store_unpinned()
+    gevent.sleep(61)
+    assert may_drop(a, written_at)
+
+
+@pytest.mark.parametrize("verb", WRITES)
+def test_a_full_catalog_takes_objects(folder, verb):
+    _, a, client = one_machine(folder)
+    store(a, b"x")
+    a.services.replicated_catalog.catalog.max_records = 1
+    with pytest.raises(errors.NoSpace, match="max_pins"):
+        store(a, b"y", "other")
+    WRITES[verb](client)
+    assert client.ledger.rows_at([KEY]) != [None]
+
+
+def test_a_late_upload_whose_blocks_are_lost_gets_no_row(folder):
+    cluster, _, client = one_machine(folder, **SHORT)
+    upload = OpenUpload(client)
+    gevent.sleep(3)
     lose_blocks(cluster, 4)
     with pytest.raises(errors.TooFewNodes, match="store it again"):
-        client.ledger.change(change)
+        upload.commit()
     assert client.ledger.rows_at([KEY]) == [None]
-    assert not a.services.replicator.uncommitted, "or a damaged object with this content could never be changed"
 
 
 @pytest.mark.parametrize("lost", [1, 2])
 def test_a_gateway_that_comes_back_late_has_its_content_confirmed(folder, lost):
-    cluster, a, client = one_machine(folder)
-    change, written_at = upload(client), time.monotonic()
-    gevent.sleep(IDLE_S + 1)
-    assert may_drop(a, written_at), "an upload that was abandoned holds nothing up"
+    cluster, a, client = one_machine(folder, **SHORT)
+    upload = OpenUpload(client)
+    gevent.sleep(3)
     blocks = lose_blocks(cluster, lost)
-    client.ledger.change(change)
+    upload.commit()
     # The write quorum asks for the loss of one disk to be survived, which the stripe does unless two blocks are gone.
     assert [it >= 2 for it in stripe_copies(a, blocks)] == [lost == 2] * 2
 
@@ -197,13 +255,13 @@ def test_the_blocks_of_a_commit_that_waits_for_longer_than_gc_grace_are_no_garba
         return late.pop()()
 
     _, a, client = one_machine(folder)
-    batcher, change, late = a.services.proposer._forward_batcher, upload(client), []
+    batcher, upload, late = a.services.proposer._forward_batcher, OpenUpload(client), []
     commit, batcher.submit = batcher.submit, submit
     with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):
-        client.ledger.change(change)
+        upload.commit()
     gevent.sleep(10)
     assert len(late) == is_undecided and not a.ask("gc").collected_blocks
-    assert read(a, json.loads(change.rows[0][1])["cid"]) == DATA
+    assert read(a, upload.content.cid) == DATA
 
 
 @pytest.mark.parametrize(("seconds", "is_shared"), [(60, True), (DAY_S + HOUR_S, False)])
@@ -222,7 +280,7 @@ def test_the_copies_of_a_write_stay_although_its_machine_has_slept(folder, secon
     assert survival(cluster, storing().cid) == (1, 1)
 
 
-@pytest.mark.parametrize("verb", ["PUTOBJECTS", "OBJECT", "WRITE"])
+@pytest.mark.parametrize("verb", [*WRITES, "OBJECT"])
 def test_a_row_is_not_acknowledged_if_a_member_has_left_with_its_block(folder, verb):
     def drain():
         b.ask("drain", wait=True)
@@ -275,13 +333,13 @@ def test_a_copy_has_its_replicas_although_its_source_is_deleted_meanwhile(folder
 
 
 def test_copies_and_snapshots_of_unchanged_objects_look_at_no_block(folder):
-    (a,), commit_uploads.confirm_content = with_bucket(folder, [0]), None
+    (a,) = with_bucket(folder, [0])
+    a.services.uploads.reopen = None
     enabled = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
     a.s3("PUT", "/bkt", enabled, {"versioning": ""})
     ids = [a.s3("PUT", "/bkt/source", leaves(2)).headers["x-amz-version-id"] for _ in range(2)]
     for query in ("", *(f"?versionId={it}" for it in ids)):
         assert a.s3("PUT", "/bkt/copy", b"", headers={"x-amz-copy-source": f"/bkt/source{query}"}).status == 200
-    snapshot_builder.confirm_content = None
     a.ask("snapshot", "bkt")
 
 
@@ -295,7 +353,7 @@ def test_a_snapshot_is_not_acknowledged_if_an_object_was_deleted_and_its_block_h
     a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
     cluster.create_bucket("bkt")
     put(a, "key", leaf_on(b))
-    before(snapshot_builder.SnapshotBuilder, "finish", delete_and_drain)
+    before(SnapshotBuilder, "finish", delete_and_drain)
     with pytest.raises(errors.TooFewNodes, match="may lack objects") as raised:
         a.ask("snapshot", "bkt")
     a.cli(*str(raised.value).split("`")[1].split()[1:])

@@ -10,10 +10,8 @@ from devtools.sim.gate import before
 from p2pfs import errors
 from p2pfs.core.meta.ledger import Txn
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.handlers.buckets import write_objects
-from p2pfs.node.handlers.content import compose
-from p2pfs.node.handlers.content import store as store_handler
 from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.node.upload import Batch, Upload
 from tests.sim.nodes.clusters import ONE_COPY, Moves, await_disk, leaves, read, start, store
 from tests.sim.nodes.uploads import KEY, WRITES
 
@@ -41,7 +39,7 @@ def lose_disks(cluster, machine, count=1, is_replaced=False):
 def test_a_store_fails_and_can_be_repeated(folder, disks, is_committing, is_replaced):
     cluster, content = start(folder, disks, **ONE_COPY), leaves(12)
     gevent.sleep(10)
-    step = (cluster[0].services.replicated_catalog, "publish") if is_committing else (store_handler, "renew_leases")
+    step = (cluster[0].services.replicated_catalog, "publish") if is_committing else (Upload, "finish")
     before(*step, lambda: lose_disks(cluster, cluster[-1], 1, is_replaced))
     with pytest.raises(errors.TooFewNodes, match="store it again"):
         store(cluster[0], content)
@@ -52,7 +50,7 @@ def test_a_store_fails_and_can_be_repeated(folder, disks, is_committing, is_repl
 @pytest.mark.parametrize(("disks", "parity"), [([3], "off"), ([3], "2+1"), ([1, 1], "off")])
 def test_a_store_with_redundancy_goes_on(folder, disks, parity):
     (a, *_), content = (cluster := start(folder, disks, cluster__parity=parity)), leaves(8)
-    before(Ingest, "recheck", lambda: lose_disks(cluster, cluster[-1]))
+    before(a.services.replicated_catalog, "publish", lambda: lose_disks(cluster, cluster[-1]))
     store(a, content)
     assert read(a, "file") == content
 
@@ -60,7 +58,7 @@ def test_a_store_with_redundancy_goes_on(folder, disks, parity):
 @pytest.mark.parametrize("is_committing", [False, True])
 def test_a_store_whose_stripes_are_lost_fails(folder, is_committing):
     (a,) = cluster = start(folder, [3], cluster__parity="2+1", cluster__replicas="3")  # the root and the map remain
-    step = (a.services.replicated_catalog, "publish") if is_committing else (store_handler, "renew_leases")
+    step = (a.services.replicated_catalog, "publish") if is_committing else (Upload, "finish")
     before(*step, lambda: lose_disks(cluster, a, 2, is_replaced=True))
     with pytest.raises(errors.TooFewNodes):
         store(a, leaves(8))
@@ -88,7 +86,7 @@ def test_an_object_whose_block_is_lost_does_not_replace_the_old_one(folder):
     client = NodeClient(str(a.control))
     client.ledger.change(Txn(((KEY, "{}"),)))
     old = client.ledger.rows_at([KEY])
-    before(write_objects, "await_row", lambda: lose_disks(cluster, a))
+    before(Batch, "commit", lambda: lose_disks(cluster, a))
     with pytest.raises(errors.TooFewNodes, match="store it again"):
         WRITES["WRITE"](client)
     assert client.ledger.rows_at([KEY]) == old
@@ -110,7 +108,7 @@ def test_a_completion_checks_the_leaves_of_its_parts(folder):
     cluster.create_bucket("bkt")
     gevent.sleep(10)
     complete = upload_parts(a, [leaves(20), leaves(4)])
-    before(compose, "renew_leases", lambda: lose_disks(cluster, b))
+    before(Upload, "finish", lambda: lose_disks(cluster, b))
     assert b"store it again" in complete()
     assert a.s3("HEAD", "/bkt/k").status == 404
 

@@ -1,12 +1,14 @@
 """The ways in which a gateway or a client writes an object."""
 
-import json
+import contextlib
 
 import gevent
 
-from p2pfs.core.buckets.rows import OBJECT
+from p2pfs.core.buckets.rows import OBJECT, Object
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import object_batch
+from p2pfs.core.protocol.uploads import SmallPut, UploadRequest
+from p2pfs.gateway.buckets.object_upload import SmallObjects
 from tests.sim.nodes.clusters import (
     leaves,
 )
@@ -14,17 +16,30 @@ from tests.sim.nodes.clusters import (
 KEY, DATA = RowKey(OBJECT, "bkt", "late"), leaves(2)
 
 
-def upload(client, pause_s=0):
-    """Store DATA, and return the change that would commit it."""
-    content = client.uploads.store_object(lambda _: (gevent.sleep(pause_s) or it for it in [DATA]), "bkt")
-    return Txn(((KEY, json.dumps({name: it for name, it in content._asdict().items() if it != ""})),))
+class OpenUpload(contextlib.ExitStack):
+    """Content that is written as by a gateway, and waits for its row until this is closed."""
+
+    def __init__(self, client, data=DATA, pause_s=0):
+        super().__init__()
+        self._stream = self.enter_context(client.uploads.open_upload(UploadRequest("bkt")))
+        self.content = self._stream.write(lambda _: (gevent.sleep(pause_s) or it for it in [data])).content
+
+    def commit(self, seen=()):
+        return self._stream.commit(Txn(((KEY, Object(KEY.key, 0, 0, 0).with_content(self.content).value()),), seen))
+
+
+def write_without_row(client, content):
+    with OpenUpload(client, content) as upload:
+        return upload.content.cid
+
+
+def write_small(client, content=DATA[:99999]):
+    return SmallObjects(client).write(SmallPut("bkt", KEY.key, "{}", client.ledger.find_bucket("bkt").seq), content)
 
 
 WRITES = {
-    "CHANGE": lambda client: client.ledger.change(upload(client)),
-    "WRITE": lambda client, content=DATA[:99999]: client.transport.call(
-        "WRITE", object_batch.pack([(Txn(((KEY, "{}"),)).to_wire(), content)])
-    ),
+    "UPLOAD": lambda client, content=DATA: OpenUpload(client, content).commit(),
+    "WRITE": write_small,
     "PUTOBJECTS": lambda client, content=DATA[:999]: client._calls.request(
         client._deadline(), "PUTOBJECTS", "bkt", body=object_batch.pack([("late", content)])
     ),

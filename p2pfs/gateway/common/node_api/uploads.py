@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractContextManager, closing
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from typing import Any
 
+from p2pfs import errors
 from p2pfs.client.answers import Imported
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
-from p2pfs.core.json_records import decode
+from p2pfs.core.json_records import decode, encode
+from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.core.protocol import wire
-from p2pfs.core.redundancy import Coding
+from p2pfs.core.protocol.uploads import UploadRequest, Written
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.common.ttl_cache import TtlCache
@@ -25,18 +27,40 @@ While it waits it calls the given keep-alive, since the node drops a silent uplo
 """
 
 
-class ObjectContent(NamedTuple):
-    """Stored content, as the fields of the row that will reference it."""
+class UploadStream(RequestStream):
+    """An upload that is open on the node. After an error, it is closed."""
 
-    cid: str
-    size: int
-    blocks: int
-    replicas: int
-    coding: str = ""
+    is_committed = False
+
+    def write(self, source: ChunkSource) -> Written:
+        """Send the content, and wait until it is durable."""
+        _send_chunks(self, source)
+        return self.await_written()
+
+    def write_connection(self, body: RawBody, algorithms: list[str]) -> Written:
+        """Like `write`, but the node reads the client's connection itself, and computes these digests."""
+        self.record("SOCKET", body.size, ",".join(algorithms), body=body.head, fds=(body.fd,))
+        return self.await_written()
+
+    def await_written(self) -> Written:
+        """Wait until the content is durable."""
+        for part in self._response:
+            if "content" in (fields := wire.parse_json(part, dict)):  # the others report progress
+                return decode(Written, fields)
+        raise errors.ProtocolError("the node has ended an upload without describing its content")
+
+    def commit(self, change: Txn) -> int | RowKey:
+        """Like `LedgerClient.change`, for a transaction that names the content. It may be repeated until one succeeds.
+        """
+        self.record("COMMIT", body=wire.dump_json(change.to_wire()))
+        if (conflict := next(self._response, None)) is not None:
+            return RowKey(*wire.parse_json(conflict, list))
+        self.is_committed = True
+        return int(wire.parse_json(self._response.result, dict)["outcome"])
 
 
 class Uploads:
-    """The requests STORE, IMPORT and COMPOSE."""
+    """The requests STORE, IMPORT and UPLOAD."""
 
     def __init__(self, transport: Transport, ledger: LedgerClient) -> None:
         self._transport, self._ledger = transport, ledger
@@ -45,7 +69,8 @@ class Uploads:
     def store_chunks(self, source: ChunkSource, options: dict[str, Any]) -> Stored:
         """Store a file that arrives in pieces. If `source` raises, nothing is pinned."""
         with self.open_store(options) as out:
-            return decode(Stored, _send(out, source))
+            _send_chunks(out, source)
+            return decode(Stored, out.end())
 
     def open_store(self, options: dict[str, Any]) -> AbstractContextManager[RequestStream]:
         """Open a STORE request whose records the caller sends. If the `with` block raises, nothing is pinned."""
@@ -54,31 +79,20 @@ class Uploads:
     def import_chunks(self, source: ChunkSource, options: dict[str, Any]) -> Imported:
         """Import a CAR that arrives in pieces. If `source` raises, nothing is pinned."""
         with open_request(self._transport.calls, "IMPORT", options, self._transport.deadline(), None) as out:
-            return decode(Imported, _send(out, source, is_file=False))
+            _send_chunks(out, source, is_file=False)
+            return decode(Imported, out.end())
 
-    def store_object(self, source: ChunkSource, bucket: str, **options: Any) -> ObjectContent:
-        """Store content with the bucket's policy, without a pin. The keyword arguments are options of STORE."""
-        with self._open_object(bucket, options) as out:
-            return _content(_send(out, source))
-
-    def store_with_md5(self, source: ChunkSource, bucket: str) -> tuple[ObjectContent, bytes]:
-        """Like `store_object`, and also return the content's MD5."""
-        with self._open_object(bucket, {"md5": True}) as out:
-            receipt = _send(out, source)
-        return _content(receipt), bytes.fromhex(receipt["checksums"]["MD5"])
-
-    def store_connection(
-        self, body: RawBody, bucket: str, algorithms: list[str]
-    ) -> tuple[ObjectContent, dict[str, bytes]]:
-        """Like `store_object`, but the node reads the client's connection itself. Also returns the content's digests.
-        """
-        with self._open_object(bucket, {}) as out:
-            out.record("SOCKET", body.size, ",".join(algorithms), body=body.head, fds=(body.fd,))
-            receipt = out.end()
-        return _content(receipt), {name: bytes.fromhex(receipt["checksums"][name]) for name in algorithms}
-
-    def _open_object(self, bucket: str, options: dict[str, Any]) -> AbstractContextManager[RequestStream]:
-        return self.open_store({"pinned": False, "sha256": False, "bucket": bucket, **options})
+    @contextmanager
+    def open_upload(self, request: UploadRequest) -> Iterator[UploadStream]:
+        """Keep an upload open during the `with` block. Without a commit, the node may collect its blocks afterwards."""
+        deadline, pool = self._transport.deadline(), self._transport.calls.pool
+        with pool.connection(deadline) as connection:
+            stream = None
+            try:
+                yield (stream := UploadStream(connection, deadline, "UPLOAD", encode(request), None, pool.is_local))
+            finally:
+                if stream is None or not stream.is_committed:
+                    connection.close()
 
     def leaf_bytes(self) -> int:
         """Return the size up to which content may be sent with WRITE. It follows the node's chunker within a second."""
@@ -86,18 +100,8 @@ class Uploads:
             "", lambda: self._ledger.rows(leaf_bytes=True, allow_stale=True)["leaf_bytes"], ttl_s=1.0
         )
 
-    def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
-        """Concatenate files, each given by its CID and size and by its coding, into one file for a bucket."""
-        request = {"parts": parts, "codings": [it or None for it in codings], "bucket": bucket}
-        return wire.decode_body(ObjectContent, self._transport.result_of("COMPOSE", request))
 
-
-def _content(receipt: dict[str, Any]) -> ObjectContent:
-    content = decode(ObjectContent, receipt)
-    return content._replace(replicas=Coding.parse(content.coding).policy.replicas) if content.coding else content
-
-
-def _send(out: RequestStream, source: ChunkSource, is_file: bool = True) -> dict[str, Any]:
+def _send_chunks(out: RequestStream, source: ChunkSource, is_file: bool = True) -> None:
     if is_file:
         out.record("FILE", b"-")
     with closing(source(out.keepalive)) as chunks:
@@ -106,4 +110,3 @@ def _send(out: RequestStream, source: ChunkSource, is_file: bool = True) -> dict
                 out.record("PART", body=chunk[start : start + wire.MAX_PART])
             del chunk  # the next one may take long to arrive
     out.record("END")
-    return out.end()

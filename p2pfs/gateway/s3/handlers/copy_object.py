@@ -10,6 +10,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse, sse_c
+from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.buckets.preconditions import check_read, write_check
 from p2pfs.gateway.buckets.shared_content import share_content
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
@@ -110,25 +111,24 @@ def _replaces_encrypted_source(request: S3Request, obj: Object) -> bool:
 
 
 def copy_range(
-    request: S3Request, obj: Object, span: range, template: Object, key: sse.Key | None, algorithm: str
+    request: S3Request, upload: ObjectUpload, obj: Object, span: range, template: Object, key: sse.Key | None,
+    algorithm: str,
 ) -> tuple[Object, dict[str, str]]:
     """Store a range of the source as new content. Return `template` with that content, and the requested checksum."""
     if key is None and _replaces_encrypted_source(request, obj):
         raise S3Error("InvalidRequest", "This upload would replace an encrypted object with its plaintext: "
                                         f"start it with {encryption_config.ALGORITHM}")
     read = reader(request, obj, _source_key(request, obj))
-    hashes = {name: ALGORITHMS[name].new() for name in ("MD5", algorithm) if name}
+    hasher = ALGORITHMS[algorithm].new() if algorithm else None
 
     def chunks(_: Any) -> Generator[bytes, None, None]:
         for chunk in read(span.start, len(span)) if span else ():
-            for hasher in hashes.values():
+            if hasher is not None:
                 compute(len(chunk), hasher.update, chunk)
             yield bytes(chunk)
 
-    stored = sse.store(request.node, request.bucket, chunks, template.replace(parts=[], part_sums=[], sums={}), key)
-    if not isinstance(key, CustomerKey):
-        stored = stored.replace(etag=hashes["MD5"].digest().hex())
-    return stored, {algorithm: encode(hashes[algorithm].digest())} if algorithm else {}
+    stored = upload.write(chunks, template.replace(parts=[], part_sums=[], sums={}), key)
+    return stored, {} if hasher is None else {algorithm: encode(hasher.digest())}
 
 
 def get_checksums(request: S3Request, obj: Object, key: sse.Key | None, names: Iterable[str]) -> dict[str, str]:
@@ -168,19 +168,20 @@ def copy(request: S3Request) -> S3Response:
         new = new.replace(tags=template.tags)
     else:
         authorization.authorize_copied_tags(request, origin.bucket, obj, origin.version_id)
-    if copies_data:
-        algorithm = "" if isinstance(key, CustomerKey) else algorithm or checksums.stored_algorithm(obj.sums)
-        new, sums = copy_range(request, obj, range(obj.length), new, key, algorithm)
-        new = new.replace(sums=sums)
-    else:
-        new, source_key = share_content(request.node.ledger, request.bucket, obj, new), _source_key(request, obj)
-        if algorithm:
-            new = new.replace(sums=get_checksums(request, obj, source_key, [algorithm]), part_sums=[])
-        if key is not None and source_key is not None:
-            new = sse.with_metadata(request.node, new, key._replace(key=source_key.key), obj.length)
-            new = sse.with_binding_of(obj, new)
-    new = new.replace(key=request.key, at=request.node.ledger.stamp_ms())
-    written = request.backend.put(request.bucket, new, write_check(headers, request.key))
+    with request.backend.open_upload(request.bucket) as upload:
+        if copies_data:
+            algorithm = "" if isinstance(key, CustomerKey) else algorithm or checksums.stored_algorithm(obj.sums)
+            new, sums = copy_range(request, upload, obj, range(obj.length), new, key, algorithm)
+            new = new.replace(sums=sums)
+        else:
+            new, source_key = share_content(request.node.ledger, request.bucket, obj, new), _source_key(request, obj)
+            if algorithm:
+                new = new.replace(sums=get_checksums(request, obj, source_key, [algorithm]), part_sums=[])
+            if key is not None and source_key is not None:
+                new = sse.with_metadata(request.node, new, key._replace(key=source_key.key), obj.length)
+                new = sse.with_binding_of(obj, new)
+        new = new.replace(key=request.key, at=request.node.ledger.stamp_ms())
+        written = request.backend.committing(upload).put(request.bucket, new, write_check(headers, request.key))
     return xml_response("CopyObjectResult", [
         ("LastModified", iso_time(written.at)), ("ETag", f'"{written.etag}"'),
         *checksums.elements_with_type(written.sums),

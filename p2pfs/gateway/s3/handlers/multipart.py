@@ -25,6 +25,7 @@ from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.gateway.buckets import sse, sse_c
 from p2pfs.gateway.buckets.backend import KEY_PAGE
 from p2pfs.gateway.buckets.object_headers import validators
+from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.buckets.preconditions import WRITE_CONDITIONS, write_check
 from p2pfs.gateway.buckets.shared_content import share_content
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
@@ -32,7 +33,7 @@ from p2pfs.gateway.s3.auth.authorization import authorize_upload_change
 from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.handlers import part_checksums
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE, copy_range, get_checksums, resolve_source, source_headers
-from p2pfs.gateway.s3.handlers.put_object import check_length, new_key, parse_metadata, store_body
+from p2pfs.gateway.s3.handlers.put_object import check_length, new_key, parse_metadata
 from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
@@ -120,11 +121,12 @@ def put_part(request: S3Request) -> S3Response:
     payload = request.payload("MD5", declared or "MD5")
     part_checksums.check_declared(upload, request.headers, payload.sent, "InvalidRequest")
     check_length(request.headers, payload)
-    part = store_body(request, payload, part, key)
     # Clients echo this checksum on completion, when they need not send the SSE-C key unless an algorithm was declared.
     name = declared or (payload.algorithm.name if payload.algorithm and not isinstance(key, CustomerKey) else "")
-    sums = {name: encode(payload.digests[name])} if name else {}
-    _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
+    with request.backend.open_upload(request.bucket) as content:
+        part = content.write_body(request.body, payload, part, key)
+        sums = {name: encode(payload.digests[name])} if name else {}
+        _write_part(request, content, row_key, part_checksums.with_sums(part, sums, key))
     headers = {ALGORITHMS[name].header: value for name, value in sums.items()}
     headers |= sse.response_headers(upload.encryption, key)
     return S3Response(status=200, headers={"ETag": f'"{part.etag}"', **headers})
@@ -151,13 +153,14 @@ def _copy_part(request: S3Request, row_key: RowKey, upload: Object, part: Object
     algorithm = stored_algorithm(upload.sums)
     _, origin = resolve_source(request)
     span = _source_range(request.headers, origin.length)
-    if len(span) != origin.length or "-" in origin.etag or origin.encryption or key is not None:
-        # the MD5 or the encryption differs from the source's
-        part, sums = copy_range(request, origin, span, part, key, algorithm)
-    else:
-        part = share_content(request.node.ledger, request.bucket, origin, part).replace(etag=origin.etag)
-        sums = get_checksums(request, origin, None, [algorithm] if algorithm else [])
-    _write_part(request, row_key, part_checksums.with_sums(part, sums, key))
+    with request.backend.open_upload(request.bucket) as content:
+        if len(span) != origin.length or "-" in origin.etag or origin.encryption or key is not None:
+            # the MD5 or the encryption differs from the source's
+            part, sums = copy_range(request, content, origin, span, part, key, algorithm)
+        else:
+            part = share_content(request.node.ledger, request.bucket, origin, part).replace(etag=origin.etag)
+            sums = get_checksums(request, origin, None, [algorithm] if algorithm else [])
+        _write_part(request, content, row_key, part_checksums.with_sums(part, sums, key))
     return xml_response("CopyPartResult", [
         ("LastModified", iso_time(part.at)), ("ETag", f'"{part.etag}"'), *elements(sums),
     ], {**sse.response_headers(upload.encryption, key), **source_headers(origin)})
@@ -175,17 +178,17 @@ def _source_range(headers: Mapping[str, str], length: int) -> range:
     return range(int(match[1]), int(match[2]) + 1)
 
 
-def _write_part(request: S3Request, upload: RowKey, part: Object) -> None:
+def _write_part(request: S3Request, content: ObjectUpload, upload: RowKey, part: Object) -> None:
     """Write the part's row, replacing a part with the same number, provided that the upload still exists."""
     row_key = _parts_of(upload)._replace(version=part.id)
-    written = (row_key, part.value())
+    written, backend = (row_key, part.value()), request.backend.committing(content)
 
     def replace() -> tuple[Txn, None]:
         change = rewrite(upload, _read_upload(request, upload))
         return change._replace(rows=(written, *change.rows)), None
 
-    if not request.backend.commit(Txn((written,), ((upload, EXISTS), (row_key, ABSENT)))):
-        request.backend.commit_in_turn(upload, replace)
+    if not backend.commit(Txn((written,), ((upload, EXISTS), (row_key, ABSENT)))):
+        backend.commit_in_turn(upload, replace)
 
 
 def complete(request: S3Request) -> S3Response:
@@ -215,18 +218,11 @@ def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
     if upload.encryption and not sizes:
         raise S3Error("InvalidRequest", f"The size of an encrypted upload's parts may change at most "
                                         f"{rows.MAX_PLAIN_PARTS - 1} times: use parts of equal size")
-    composed = request.node.uploads.compose(
-        [(it.cid, it.size) for it in parts], [it.coding for it in parts], request.bucket
-    )
     new = upload.replace(
-        **composed._asdict(), at=request.node.ledger.stamp_ms(),
         etag=multipart_etag([bytes.fromhex(it.etag) for it in parts]),
         parts=sizes, sums=sums, part_sums=part_sums, upload=row_key.version, conditions={},
         encryption={**upload.encryption, "size": sum(it.length for it in parts)} if upload.encryption else {},
     )
-    if isinstance(key, sse.ManagedKey):  # the master key may have been rotated since the upload's row was read
-        new = sse.with_metadata(request.node, new, sse.ManagedKey(key.key, upload.encryption), new.length)
-    new = _fitted(new, [it.length for it in parts], lambda it: sse.bind(it, upload, key))
 
     def check(current: Object | None) -> None:
         for headers in (upload.conditions, request.headers):
@@ -240,7 +236,12 @@ def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
             _resolve_parts(composed_parts, _read_listed(request, row_key, listed))
         return Txn(((row_key, None),), ((row_key, seq),))
 
-    written = request.backend.put(request.bucket, new, check, along_with=end_upload)
+    with request.backend.open_upload(request.bucket) as content:
+        new = new.with_content(content.compose(parts)).replace(at=request.node.ledger.stamp_ms())
+        if isinstance(key, sse.ManagedKey):  # the master key may have been rotated since the upload's row was read
+            new = sse.with_metadata(request.node, new, sse.ManagedKey(key.key, upload.encryption), new.length)
+        new = _fitted(new, [it.length for it in parts], lambda it: sse.bind(it, upload, key))
+        written = request.backend.committing(content).put(request.bucket, new, check, along_with=end_upload)
     _delete_parts(request, row_key)
     return written
 

@@ -19,7 +19,7 @@ from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.s3 import inputs, signing
 from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.form_parser import Form
-from p2pfs.gateway.s3.handlers.put_object import MAX_BYTES, new_key, parse_metadata, store_body
+from p2pfs.gateway.s3.handlers.put_object import MAX_BYTES, chosen_checksum, new_key, parse_metadata
 from p2pfs.gateway.s3.object_responses import version_header
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.request import SESSION_TOKEN, S3Request
@@ -76,11 +76,12 @@ def post(request: S3Request) -> S3Response:
     redirect = check_value("redirect", fields.get("success_action_redirect") or fields.get("redirect", ""))
     template, key = parse_metadata(request, request.headers), new_key(request)
     sums = {name: value for name, value in request.headers.items() if name.startswith((CHECKSUM, "content-md5"))}
-    stored = store_body(request, Payload(_LimitedReader(request.form, limits), sums, None, ("MD5",)), template, key)
-    request.confirm_caller()
-    written = request.backend.put(
-        request.bucket, stored.replace(key=request.key, at=request.node.ledger.stamp_ms()), lambda latest: None
-    )
+    payload = Payload(_LimitedReader(request.form, limits), sums, None, ("MD5",))
+    with request.backend.open_upload(request.bucket) as upload:
+        obj = upload.write_body(request.body, payload, template, key)
+        request.confirm_caller()
+        obj = obj.replace(key=request.key, at=request.node.ledger.stamp_ms(), sums=chosen_checksum(payload, key))
+        written = request.backend.committing(upload).put(request.bucket, obj, lambda latest: None)
     return _respond(request, written, key, redirect, fields.get("success_action_status", ""))
 
 

@@ -1,21 +1,16 @@
-"""Handles PutObject. Copies, forms and multipart uploads parse metadata and store bodies with its functions."""
+"""Handles PutObject. Copies, forms and multipart uploads parse metadata with its functions."""
 
 from __future__ import annotations
 
-import contextlib
-import functools
 from collections.abc import Mapping
 from urllib.parse import parse_qsl
 
 from p2pfs.core.buckets import rows
 from p2pfs.core.buckets.rows import Object
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.crypt.segments import ciphertext_size
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.buckets.encrypted_content import Encryptor
 from p2pfs.gateway.buckets.preconditions import write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey
-from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.object_responses import checksum_headers, version_header
@@ -45,21 +40,11 @@ def put(request: S3Request) -> S3Response:
     key = new_key(request)  # also fails on a missing bucket, before a long body is read
     if check is not None:
         check(backend.read_rows(request.bucket, RowKey(rows.OBJECT, request.bucket, request.key))[1][0])
-    content = None
-    with contextlib.ExitStack() as memory:
-        if backend.small_objects.admits(size := _batched_size(payload, key)):
-            reserve = functools.partial(memory.enter_context, backend.small_objects.reserved(size))
-            content = Upload(request.body, content=payload).read_all(reserve)
-            obj = _with_checksums(template.replace(size=len(content)), payload)
-            if key is not None:
-                obj = sse.with_metadata(request.node, obj, key, len(content))
-                content = Encryptor(key.key).encrypt(content, is_last=True)
-                obj = obj.replace(size=len(content))
-        else:
-            obj = store_body(request, payload, template, key)
+    with backend.open_upload(request.bucket, may_batch=True) as upload:
+        obj = upload.write_body(request.body, payload, template, key)
         request.confirm_caller()
-        obj = obj.replace(key=request.key, at=request.node.ledger.stamp_ms())
-        written = backend.put(request.bucket, obj, check, content)
+        obj = obj.replace(key=request.key, at=request.node.ledger.stamp_ms(), sums=chosen_checksum(payload, key))
+        written = backend.committing(upload).put(request.bucket, obj, check)
     return S3Response(status=200, headers={
         "ETag": f'"{written.etag}"', **checksum_headers(written.sums), **version_header(written),
         **sse.response_headers(written.encryption, key, has_context=True), **expiration_header(request, written),
@@ -71,35 +56,11 @@ def new_key(request: S3Request) -> sse.Key | None:
     return sse.new_key(request.node, request.backend.cached_bucket(request.bucket), request.headers)
 
 
-def _batched_size(payload: Payload, key: sse.Key | None) -> int:
-    """Return the size that the content will have when stored, or 0 if it cannot be written in a batch."""
-    if payload.size is None or isinstance(key, CustomerKey):
-        return 0
-    return payload.size if key is None else ciphertext_size(payload.size)
-
-
-def store_body(request: S3Request, payload: Payload, template: Object, key: sse.Key | None) -> Object:
-    """Store the body durably, without a pin or a row yet. Return `template` with the content's fields filled in."""
-    body, node = request.body, request.node
-    if key is None and payload.is_whole(body) and body.can_hand_over:
-        with body.handed_over() as raw:
-            content, digests = node.uploads.store_connection(raw, request.bucket, payload.algorithms)
-        payload.verify(digests)
-        return _with_checksums(template.replace(**content._asdict(), encryption={}), payload)
-    chunks = Upload(body, content=payload).chunks
-    if key is None:  # the node hashes concurrent uploads together
-        with payload.md5_elsewhere() as digests:
-            content, digests["MD5"] = node.uploads.store_with_md5(chunks, request.bucket)
-        return _with_checksums(template.replace(**content._asdict(), encryption={}), payload)
-    stored = sse.store(node, request.bucket, chunks, template, key)
-    return stored if isinstance(key, CustomerKey) else _with_checksums(stored, payload)
-
-
-def _with_checksums(obj: Object, payload: Payload) -> Object:
-    """Return the object with its ETag and the checksum that the client chose."""
-    algorithm, digests = payload.algorithm, payload.digests
-    sums = {} if algorithm is None else {algorithm.name: encode(digests[algorithm.name])}
-    return obj.replace(etag=digests["MD5"].hex(), sums=sums)
+def chosen_checksum(payload: Payload, key: sse.Key | None) -> dict[str, str]:
+    """Return the `sums` that the client wants stored. With SSE-C there are none: they would identify the plaintext."""
+    if payload.algorithm is None or isinstance(key, CustomerKey):
+        return {}
+    return {payload.algorithm.name: encode(payload.digests[payload.algorithm.name])}
 
 
 def check_length(headers: Mapping[str, str], payload: Payload) -> None:

@@ -21,7 +21,7 @@ from p2pfs.core.protocol.declarations import NONE, SETTINGS, Applied, ApplyReque
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets import orphaned_uploads
-from p2pfs.node.content.bucket_parity import check_setting, parity_row, read_settings
+from p2pfs.node.content.redundancy_policy import check_setting, parity_row, read_settings
 from p2pfs.node.handlers.requests import check_role
 from p2pfs.node.keys.access_keys import replacement
 from p2pfs.node.keys.key_rows import check_credentials, checked_fields, key_row

@@ -5,19 +5,21 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import BUCKET_TTL_S
+from p2pfs.core.buckets.rows import BUCKET_TTL_S, OBJECT, PART, parse_object
 from p2pfs.core.buckets.transactions import changes_bucket
 from p2pfs.core.buckets.version_pages import read_versions
+from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.core.meta.ledger import RowKey, SourceRow, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets import orphaned_uploads
-from p2pfs.node.content.bucket_parity import bucket_policy
-from p2pfs.node.content.commit_uploads import commit_change
+from p2pfs.node.content.redundancy_policy import bucket_policy
+from p2pfs.node.meta.proposer import Outcome
 from p2pfs.node.services import Services
 from p2pfs.node.status.readiness import readiness, unserved
+from p2pfs.node.upload import Content
 from p2pfs.store.meta.ledger_reader import LedgerReader
 
 MAX_ROWS = 1001
@@ -110,9 +112,30 @@ def change(services: Services, session: Session, line: Line) -> None:
     """CHANGE: commit one transaction. Returns its sequence number, or the row key whose precondition failed."""
     transaction = Txn.from_wire(wire.parse_json(session.body(), dict))
     services.raft_cluster.ensure_ledger()
-    outcome = commit_change(
-        services, transaction, lambda it: orphaned_uploads.apply(services.raft_node, services.proposer, it)
-    )
+    if source := transaction.source:
+        outcome = _commit_copy(services, transaction._replace(source=None), source)
+    else:
+        outcome = orphaned_uploads.apply(services.raft_node, services.proposer, transaction)
     if changes_bucket(transaction) and not isinstance(outcome, RowKey):
         services.revoker.leases.recall(BUCKET_TTL_S)
     session.reply(wire.dump_json({"outcome": outcome}))
+
+
+def _commit_copy(services: Services, change: Txn, source: SourceRow) -> Outcome:
+    """Commit a row that shares the content of another.
+
+    **Invariant.** A copy renews no block, so it is committed either while its source is unchanged, or in an upload.
+
+    **Race.** The source is deleted after the gateway has read it. A walk finds no record for its blocks, and their
+    replicas go as surplus before the copy's row arrives.
+    """
+    written = (parse_object(key.key, value) for key, value in change.rows if value and key.kind in (OBJECT, PART))
+    copy = next((obj for obj in written if obj.cid == source.cid), None)
+    if copy is None:
+        return services.proposer.commit(change)
+    outcome = services.proposer.commit(change._replace(seen=(*change.seen, (source.row_key, source.seq))))
+    if outcome != source.row_key:
+        return outcome
+    content = Content(CID.parse(copy.cid), copy.parsed_coding)
+    with services.uploads.reopen(content, services.config.cluster.replicas) as upload:
+        return upload.commit(lambda: services.proposer.commit(change))

@@ -18,7 +18,7 @@ from p2pfs.crypt import segments
 from p2pfs.net.handler_session import Session
 from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.buckets.encryption import new_metadata
-from p2pfs.node.content.bucket_parity import policy_of, read_settings, set_bucket_parity
+from p2pfs.node.content.redundancy_policy import policy_of, read_settings, set_bucket_parity
 from p2pfs.node.services import Services
 
 

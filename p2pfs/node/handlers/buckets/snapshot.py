@@ -3,21 +3,33 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Iterator
+from operator import methodcaller
 
 from p2pfs import errors
+from p2pfs.core.buckets.encryption import is_managed
 from p2pfs.core.buckets.names import SCHEME
+from p2pfs.core.buckets.rows import OBJECT, Object, object_of
+from p2pfs.core.ipld import dag
+from p2pfs.core.ipld.balanced import DagLink
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.directory import check_name
+from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.source.notes import PathCover
 from p2pfs.net.handler_session import Session
-from p2pfs.node.content.bucket_parity import bucket_policy
-from p2pfs.node.content.ingest_setup import new_ingest, new_pin, run_ingest
-from p2pfs.node.content.replicate_and_pin import publish_pins, renew_leases
-from p2pfs.node.content.snapshot_builder import SnapshotBuilder
-from p2pfs.node.meta.ledger_bulk import frozen_ledger
+from p2pfs.node.content.pin_upload import commit_pins, new_pin
+from p2pfs.node.content.redundancy_policy import bucket_policy
+from p2pfs.node.content.store_records import ingest_progress
+from p2pfs.node.meta.ledger_bulk import PAGE_ROWS, frozen_ledger, pages
 from p2pfs.node.pins.retention import with_notes
 from p2pfs.node.services import Services
 from p2pfs.node.stripes.joined_map import JoinedMap
+from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
+from p2pfs.node.upload import Content
+from p2pfs.store.meta.ledger_reader import LedgerReader
 
 DATE_FORMAT = "%Y-%m-%dT%H%M%SZ"
 """Has no colons, which scp and tar would take for a host separator."""
@@ -38,9 +50,9 @@ def _snapshot(services: Services, session: Session, bucket: str) -> None:
     session.title = name
     services.replicated_catalog.check_space()
     policy = bucket_policy(services, bucket)
-    ingest = new_ingest(services, {"replicas": policy.replicas})
-    joined = JoinedMap(ingest, policy)
-    with run_ingest(session, ingest), frozen_ledger(services.raft_node, services.local) as reader:
+    upload = services.uploads.open_upload(policy, has_stripes=False)
+    joined = JoinedMap(ingest := upload.ingest, policy)
+    with ingest_progress(session, ingest), upload, frozen_ledger(services.raft_node, services.local) as reader:
         builder = SnapshotBuilder(services, ingest, reader, bucket, joined)
         for row in builder.rows():
             ingest.check()
@@ -49,10 +61,10 @@ def _snapshot(services: Services, session: Session, bucket: str) -> None:
         ingest.coding = joined.finish()
         if ingest.coding is not None:
             services.stripes.here.record_parity()
-        renew_leases(services, ingest)
+        upload.finish()
         pin = new_pin(services, root._replace(size=builder.size), builder.blocks + ingest.blocks, {"name": name}, None)
         pin = with_notes(services, pin, PinNotes.unscanned(builder.private.paths))
-        publish_pins(services, ingest, [pin], session.peer.rights)
+        commit_pins(services, upload, [pin], session.peer.rights)
         try:
             builder.confirm_replaced(policy.replicas)
         except (errors.TooFewNodes, errors.Unready) as error:  # the pin stays: it may be all that keeps other objects
@@ -62,3 +74,112 @@ def _snapshot(services: Services, session: Session, bucket: str) -> None:
             ) from error
     counts = {"size": builder.size, "objects": builder.objects, "encrypted": builder.encrypted}
     session.reply(wire.dump_json({"cid": str(root.cid), "name": name, **counts}))
+
+
+class SnapshotBuilder:
+    """Builds a directory tree from a bucket's objects, which must be added in key order."""
+
+    def __init__(
+        self, services: Services, ingest: Ingest, reader: LedgerReader, bucket: str, joined: JoinedMap
+    ) -> None:
+        """The objects' stripe maps are added to `joined`."""
+        self.size = self.blocks = self.objects = self.encrypted = 0
+        self.private = PathCover()
+        """The objects that were stored from private files."""
+        self._services = services
+        self._ingest = ingest
+        self._reader = reader
+        self._bucket = bucket
+        self._joined = joined
+        self._roots: list[DagLink] = []
+        self._open_dirs = [PendingDirectory(ingest, self._roots.append)]
+        self._path: list[str] = []
+        """Names of the open directories below the root."""
+
+    def rows(self) -> Iterator[Row]:
+        """Yield all objects of the bucket in key order."""
+        return (row for page in self._pages() for row in page)
+
+    def _pages(self) -> Iterator[list[Row]]:
+        run, first = self._services.local.run, RowKey(OBJECT, self._bucket)
+        return pages(lambda it: run(self._reader.after, it, PAGE_ROWS), first)
+
+    def add(self, row: Row) -> None:
+        """Add the next object. Raises Refused if it has SSE-S3 or SSE-KMS, or its key is not a valid path.
+
+        With SSE-C the user has the key, so the ciphertext is of use. Other objects' keys go away with their rows.
+        """
+        key, obj = row.row_key.key, object_of(row)
+        *folders, name = key.split("/")
+        self._enter(key, folders)
+        if name:
+            self._check(key, name)
+            if is_managed(obj.encryption):
+                raise errors.Refused(
+                    f"the object {key!r} is encrypted, and a snapshot has no keys, so it would hold only ciphertext; "
+                    "use p2pfs-cli s3 export, or versioning"
+                )
+            link = self._link(obj)
+            self._open_dirs[-1].expect(name.encode())(link)
+            self._joined.add(link.cid, obj.parsed_coding)
+            self.blocks += obj.blocks or 1
+            self.size += obj.size
+            self.encrypted += bool(obj.encryption)
+            if obj.is_private:
+                self.private.add(key)
+        elif obj.length:
+            raise errors.Refused(f"the key {key!r} ends with a slash, like a folder, but has content")
+        self.objects += 1
+
+    def finish(self) -> DagLink:
+        """Wait until all blocks are stored, and return the root."""
+        self._leave(0)
+        self._open_dirs.pop().close()
+        self._ingest.join()
+        return self._roots[0]
+
+    def confirm_replaced(self, replicas: int) -> None:
+        """Once the pin exists, check the blocks of the objects whose rows did not protect them until then.
+
+        Raises TooFewNodes if one is gone, and Unready.
+        """
+        services = self._services
+        services.proposer.refresh()
+        for page in self._pages():
+            self._ingest.check()
+            current = services.raft_node.read(methodcaller("rows_at", [row.row_key for row in page]))
+            for obj in (object_of(row) for row in page if current.get(row.row_key) != row):
+                services.uploads.confirm(Content(CID.parse(obj.cid), obj.parsed_coding), replicas)
+
+    def _enter(self, key: str, folders: list[str]) -> None:
+        """Make `folders` the current directory. This relies on keys with a common prefix being adjacent."""
+        common = 0
+        while common < min(len(folders), len(self._path)) and folders[common] == self._path[common]:
+            common += 1
+        self._leave(common)
+        for name in folders[common:]:
+            self._check(key, name)
+            self._path.append(name)
+            path = "/".join(self._path)
+            if self._services.local.run(self._reader.row, RowKey(OBJECT, self._bucket, path)):
+                raise errors.Refused(f"{path!r} is an object, and a folder for the key {key!r}: no path can be both")
+            self._open_dirs.append(PendingDirectory(self._ingest, self._open_dirs[-1].expect(name.encode())))
+
+    def _leave(self, depth: int) -> None:
+        while len(self._path) > depth:
+            self._path.pop()
+            self._open_dirs.pop().close()
+
+    @staticmethod
+    def _check(key: str, name: str) -> None:
+        try:
+            check_name(name.encode())
+        except errors.UsageError as error:
+            raise errors.Refused(f"the key {key!r} cannot be a path: {error}") from None
+
+    def _link(self, obj: Object) -> DagLink:
+        cid, size = CID.parse(obj.cid), obj.size
+        if cid.is_leaf:
+            return DagLink(cid, size, size)
+        block = self._services.fetcher.branch(cid)
+        return DagLink(cid, size, len(block) + sum(tsize for _, tsize in dag.children(cid, block)))

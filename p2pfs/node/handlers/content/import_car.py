@@ -15,16 +15,12 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
-from p2pfs.node.content.ingest_setup import coding_fields, new_ingest, new_intake, new_pin, run_ingest
-from p2pfs.node.content.record_source import PartReader
-from p2pfs.node.content.redundancy_policy import requested_policy
-from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
+from p2pfs.node.content.pin_upload import coding_fields, commit_pins, new_pin
+from p2pfs.node.content.redundancy_policy import requested_policy, require_capacity
+from p2pfs.node.content.store_records import PartReader, ingest_progress, new_intake
 from p2pfs.node.handlers.requests import check_pin_name, effective_rights, read_options
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.ingest import Ingest
-
-SEQUEL_S = 60.0
-"""An import that pins nothing counts as running for this long, since the next request may bring its roots or rows."""
+from p2pfs.node.upload import Upload
 
 
 def import_car(services: Services, session: Session, line: Line) -> None:
@@ -38,54 +34,43 @@ def import_car(services: Services, session: Session, line: Line) -> None:
     reader = car.CarReader(functools.partial(intake.read, PartReader(session)))
     if policy.is_coded and not reader.roots:  # no pin would refer to the stripes
         policy = Redundancy.of_replicas(policy.replicas)
-    ingest = intake.ingest = new_ingest(services, options, policy)
-    with run_ingest(session, ingest):
+    if policy.is_coded and "parity" in options:
+        require_capacity(services, policy)
+    upload = services.uploads.open_upload(
+        policy, chunker=options.get("chunker"), hash=options.get("hash"), dry_run=options.get("dry_run", False)
+    )
+    ingest = intake.ingest = upload.ingest
+    with ingest_progress(session, ingest), upload:
         for cid, data in reader:
             ingest.check()
             if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: batch the fsyncs
                 ingest.add_branches([Block(cid, data)])
             else:
-                _replicate_block(ingest, cid, data)
+                upload.write_block(cid, data)
             del data  # the next block may take long to arrive
         ingest.flush()
         received = ingest.blocks
         try:
-            pinned = [_pin_for_root(services, ingest, root, options) for root in reader.roots]
+            pinned = [_pin_for_root(services, upload, root, options) for root in reader.roots]
         except (errors.NotFound, errors.Unavailable):
             ingest.keep_unpinned()  # another CAR may bring the rest
-            services.replicator.keep_relying(SEQUEL_S)
+            upload.await_sequel()
             raise
-        renew_leases(services, ingest)
-        publish_pins(services, ingest, [pin for pin, _ in pinned], effective_rights(session, options))
+        commit_pins(services, upload, [pin for pin, _ in pinned], effective_rights(session, options))
         if not pinned:
-            services.replicator.keep_relying(SEQUEL_S)
+            upload.await_sequel()
     session.reply(wire.dump_json({
         "roots": [row for _, row in pinned], "blocks": received, "new_blocks": ingest.new_blocks,
         "new_bytes": ingest.new_bytes, "replicas": ingest.min_replicas,
     } | coding_fields(services, ingest)))
 
 
-def _replicate_block(ingest: Ingest, cid: CID, data: bytes) -> None:
-    view = ingest.buffer()
-    view[: len(data)] = data
-
-    def replicate() -> None:
-        try:
-            with view[: len(data)] as block:
-                ingest.add_block(cid, block)
-            ingest.bytes += len(data)
-        finally:
-            ingest.buffers.release(view)
-
-    ingest.spawn(f"import-{cid}", replicate)
-
-
-def _pin_for_root(services: Services, ingest: Ingest, root: CID, options: dict[str, Any]) -> tuple[Pin, dict[str, Any]]:
+def _pin_for_root(services: Services, upload: Upload, root: CID, options: dict[str, Any]) -> tuple[Pin, dict[str, Any]]:
     """Return the pin for an imported root, and its row in the response.
 
     Raises NotFound if its DAG is incomplete, and Malformed if it claims a size that a pin cannot represent.
     """
-    blocks = ensure_replicated(services, ingest, root)
+    blocks = upload.include(root)
     entry = services.reader.entry(root)
     size = entry["size"] if entry["size"] is not None else services.reader.leaf_bytes(root)
     if size > MAX_COUNT:

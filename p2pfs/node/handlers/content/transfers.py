@@ -13,8 +13,8 @@ from p2pfs.node.services import ActiveTransfer, Services
 
 MAX_TRANSFERS = 1000
 TRANSFER_KINDS = {
-    "STORE": "store", "IMPORT": "import", "RESTORE": "restore", "READ": "get", "FETCH": "get", "POUR": "get",
-    "POURHEAD": "get", "READPLAIN": "get", "POURPLAIN": "get", "EXPORT": "export",
+    "STORE": "store", "UPLOAD": "store", "IMPORT": "import", "RESTORE": "restore", "READ": "get", "FETCH": "get",
+    "POUR": "get", "POURHEAD": "get", "READPLAIN": "get", "POURPLAIN": "get", "EXPORT": "export",
 }
 """The kind that TRANSFERS reports for each verb."""
 CLIENT_VERBS = (

@@ -17,13 +17,10 @@ from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.mirror.omissions import OBJECT_KEYS
-from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES
 from p2pfs.crypt import segments
 from p2pfs.node.buckets.encryption import encrypt_small
-from p2pfs.node.content.bucket_parity import bucket_policy
-from p2pfs.node.content.ingest_setup import new_ingest, open_ingest
-from p2pfs.node.content.replicate_and_pin import renew_leases
+from p2pfs.node.content.redundancy_policy import bucket_policy
 from p2pfs.node.mirror.copy import Copy
 from p2pfs.node.mirror.s3.content_check import ContentCheck, part_count
 from p2pfs.node.mirror.s3.listing import Version
@@ -40,7 +37,7 @@ STREAMS = 16
 """Downloads at once. Each has a buffer of its own, of up to 2 MiB, so a slow source holds none of the pool's."""
 UNITS = 4
 UNIT_OBJECTS = 100
-"""This many versions of one leaf share an ingest and a transaction."""
+"""This many versions of one leaf share an upload and a transaction."""
 PART_REQUESTS = 4
 Fill = Callable[[memoryview], None]
 
@@ -104,23 +101,22 @@ class Downloader:
         if not is_leaf and size > (capacity := capacity_bytes(self._services, policy)):
             unit[0].plan.failures[unit[0].version] = errors.TooBig(too_large(size, capacity))
             return
-        ingest = new_ingest(self._services, {}, Redundancy.of_replicas(policy.replicas) if is_leaf else policy)
-        with open_ingest(ingest):
-            for_each(unit, lambda it: self._try_download(ingest, it), min(len(unit), STREAMS))
-            ingest.join()
-            if not (arrived := [it for it in unit if it.version not in it.plan.failures]):
-                return
-            renew_leases(self._services, ingest)
-            ingest.commit()
-            fields = redundancy_fields(policy, ingest.coding or (Coding(policy) if policy.is_coded else None))
-            template = Object("", 0, 0, 0, blocks=1 if is_leaf else ingest.blocks, **fields)
-            for it in arrived:
-                if settings := it.fields["encryption"]:  # only now, because the master key may have been rotated
-                    wrapped = self._services.master_keys.wrap(it.key, settings.get("kms", DEFAULT_KEY))
-                    it.fields["encryption"] = settings | wrapped | {"size": it.version.size}
-            self._copy.write(self._copy.read(lambda reader: [
-                row for it in arrived for row in it.plan.arrival(reader, it.version, template.replace(**it.fields))
-            ]))
+        with self._services.uploads.open_upload(policy, has_stripes=not is_leaf) as upload:
+            for_each(unit, lambda it: self._try_download(upload.ingest, it), min(len(unit), STREAMS))
+            upload.ingest.join()
+            if arrived := [it for it in unit if it.version not in it.plan.failures]:
+                with upload.committing():
+                    blocks, fields = 1 if is_leaf else upload.ingest.blocks, redundancy_fields(policy, upload.coding)
+                    self._write_rows(arrived, Object("", 0, 0, 0, blocks=blocks, **fields))
+
+    def _write_rows(self, arrived: list[Download], template: Object) -> None:
+        for it in arrived:
+            if settings := it.fields["encryption"]:  # only now, because the master key may have been rotated
+                wrapped = self._services.master_keys.wrap(it.key, settings.get("kms", DEFAULT_KEY))
+                it.fields["encryption"] = settings | wrapped | {"size": it.version.size}
+        self._copy.write(self._copy.read(lambda reader: [
+            row for it in arrived for row in it.plan.arrival(reader, it.version, template.replace(**it.fields))
+        ]))
 
     def _try_download(self, ingest: Ingest, download: Download) -> None:
         try:

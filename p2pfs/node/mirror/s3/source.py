@@ -15,7 +15,6 @@ from p2pfs.core.mirror import history
 from p2pfs.core.mirror.messages import Coverage
 from p2pfs.core.mirror.omissions import BUCKET_KEYS, Omissions
 from p2pfs.core.mirror.source_rows import checked
-from p2pfs.node.content.replicate_and_pin import find_incomplete
 from p2pfs.node.mirror.copy import MAX_BUCKETS, Copy, batched
 from p2pfs.node.mirror.s3.bucket_settings import read_bucket
 from p2pfs.node.mirror.s3.content_check import part_count
@@ -28,6 +27,7 @@ from p2pfs.node.mirror.s3.plan import KeyPlan
 from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server
 from p2pfs.node.mirror.source import Depth, Period, for_each
 from p2pfs.node.mirror.view import BY_NAME
+from p2pfs.node.stripes.find_blocks import find_incomplete
 
 PAGES = 2
 """Pages of a listing in work at once, so that the last download of one does not leave the link idle."""
@@ -251,7 +251,7 @@ class _BucketRound:
         roots = [
             (plan, it, CID.parse(plan.copied[it].cid)) for plan in plans for it in plan.contents if it in plan.copied
         ]
-        incomplete = find_incomplete(self._copy.services, [root for _, _, root in roots])
+        incomplete = find_incomplete(self._copy.services.stripes, [root for _, _, root in roots])
         for plan, version, root in roots:
             if root in incomplete:
                 del plan.copied[version]

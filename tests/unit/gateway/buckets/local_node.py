@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections.abc import Callable, Iterable
 from pathlib import Path
@@ -9,12 +10,12 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from p2pfs.core.auth.principal import ANONYMOUS
-from p2pfs.core.buckets.rows import BucketInfo, Object
+from p2pfs.core.buckets.rows import BucketInfo, Object, ObjectContent
 from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.core.protocol import wire
+from p2pfs.core.protocol.uploads import UploadRequest, Written
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
-from p2pfs.gateway.common.node_api.uploads import ObjectContent
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.node.handlers.buckets.ledger_rows import run_queries
 from p2pfs.store.meta.ledger_reader import LedgerReader
@@ -78,8 +79,10 @@ class LocalNode(LedgerClient):
 
     confirmed_ms = stamp_ms
 
-    def compose(self, parts: list[tuple[str, int]], codings: list[str], bucket: str) -> ObjectContent:
-        return ObjectContent("+".join(cid for cid, _ in parts), sum(size for _, size in parts), 1, 1)
+    def open_upload(self, request: UploadRequest) -> contextlib.nullcontext[Any]:
+        cid, size = "+".join(str(it.cid) for it in request.parts), sum(it.size for it in request.parts)
+        written = Written(ObjectContent(cid, size, 1, 1), {})
+        return contextlib.nullcontext(SimpleNamespace(await_written=lambda: written, commit=self.change))
 
     def put(self, key: str = "k", cid: str = "c", **fields: Any) -> Object:
         return self.backend.put(BUCKET, Object(key, 0, self.now_ms, 0, cid=cid, **fields), None)

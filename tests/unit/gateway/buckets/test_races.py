@@ -12,8 +12,11 @@ from typing import Any, cast
 import pytest
 
 from p2pfs.core.buckets.rows import PART, UPLOAD, Object, bucket_row_key, upload_number
+from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
+from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.s3.handlers import access_control, bucket_settings, list_versions, multipart, object_lock
 from p2pfs.s3_formats.error_codes import S3Error
 from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
@@ -164,6 +167,10 @@ def test_a_bucket_is_not_deleted_with_a_setting_that_was_not_authorized(node: Lo
         ) in (("AccessDenied", "OK"), ("OK", "NoSuchBucket"))
 
 
+def cid_of(etag: str) -> str:
+    return str(CID(RAW, multihash(SHA2_256, etag.encode())))
+
+
 class Upload:
     """A multipart upload of the key `k` with the parts 1 and 2."""
 
@@ -176,8 +183,9 @@ class Upload:
         self.put_part(2, TWO)
 
     def put_part(self, number: int, etag: str) -> None:
-        part = Object("", 0, 1, number, cid=etag, etag=etag, size=1)
-        multipart._write_part(self._node.request("PUT", self.query), self.row_key, part)
+        part = Object("", 0, 1, number, cid=cid_of(etag), etag=etag, size=1)
+        request = self._node.request("PUT", self.query)
+        multipart._write_part(request, ObjectUpload(self._node, BUCKET), self.row_key, part)
 
     def complete(self, number: int = 1, etag: str = ONE) -> Any:
         part = f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
@@ -214,7 +222,7 @@ def test_of_a_completion_and_its_rival_one_fails(
         rival = getattr(upload, other)
         results = race(upload.complete, rival) if is_first else race(rival, upload.complete)[::-1]
         stored = [it.cid for it in node.history()]
-        assert (results, stored) in ((("OK", "NoSuchUpload"), [ONE]), ((error, "OK"), leaves))
+        assert (results, stored) in ((("OK", "NoSuchUpload"), [cid_of(ONE)]), ((error, "OK"), [*map(cid_of, leaves)]))
 
 
 def test_equal_completions_make_one_version_even_if_it_is_overwritten(node: LocalNode) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 from collections.abc import Iterator
 from typing import Any, cast
@@ -11,11 +12,12 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import Object
+from p2pfs.core.buckets.rows import Object, ObjectContent
 from p2pfs.core.ipld.cid import CID
+from p2pfs.core.protocol.uploads import UploadRequest, Written
 from p2pfs.crypt.segments import ciphertext_size
-from p2pfs.gateway.buckets import encrypted_content, sse, sse_c
-from p2pfs.gateway.common.node_api.uploads import ObjectContent
+from p2pfs.gateway.buckets import encrypted_content, sse_c
+from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.s3_formats.error_codes import S3Error
 from tests.unit.gateway.buckets.sse_c_headers import FULL, MIB, headers
@@ -36,11 +38,14 @@ class FakeNode:
         self.uploads = self
         self.content = b""
 
-    def store_object(self, source: Any, bucket: str, **options: Any) -> ObjectContent:
-        assert options["chunker"] == "fixed-1MiB", "a segment is a leaf"
+    def open_upload(self, request: UploadRequest) -> contextlib.nullcontext[FakeNode]:
+        assert request.chunker == "fixed-1MiB", "a segment is a leaf"
+        return contextlib.nullcontext(self)
+
+    def write(self, source: Any) -> Written:
         new = b"".join(source(lambda: None))
         self.content += new
-        return ObjectContent(str(ANY), len(new), 1, 1)
+        return Written(ObjectContent(str(ANY), len(new), 1, 1), {})
 
     def read(self, cid: CID, offset: int, length: int) -> Iterator[bytes]:
         data = self.content[offset : offset + length]
@@ -51,8 +56,8 @@ def stored(node: FakeNode, key: sse_c.CustomerKey, sizes: list[int]) -> tuple[Ob
     """Store an object with parts of these sizes. Return it and its plaintext."""
     plain = [random.Random(size).randbytes(size) for size in sizes]
     parts = [
-        sse.store(
-            cast(NodeClient, node), "b", lambda _, it=it: iter([it[:700_000], it[700_000:]]), Object("k", 0, 0, 0), key
+        ObjectUpload(cast(NodeClient, node), "b").write(
+            lambda _, it=it: iter([it[:700_000], it[700_000:]]), Object("k", 0, 0, 0), key
         )  # type: ignore[misc,arg-type]
         for it in plain
     ]
