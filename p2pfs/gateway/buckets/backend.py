@@ -13,7 +13,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import green
-from p2pfs.core.buckets import rows, transactions
+from p2pfs.core.buckets import encryption, object_lock, rows, transactions
+from p2pfs.core.buckets.object_lock import COMPLIANCE, Lock
 from p2pfs.core.buckets.rows import (
     BUCKET_TTL_S,
     BucketInfo,
@@ -26,9 +27,10 @@ from p2pfs.core.buckets.rows import (
 )
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, KeyState
 from p2pfs.core.buckets.turns import Turns
+from p2pfs.core.master_keys import wrapping
 from p2pfs.core.meta.ledger import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, SourceRow, Txn
 from p2pfs.core.protocol.uploads import SmallPut
-from p2pfs.gateway.buckets import write_once
+from p2pfs.crypt import part_binding
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
 from p2pfs.gateway.buckets.object_headers import marker_headers
 from p2pfs.gateway.buckets.object_upload import ObjectUpload, SmallObjects
@@ -91,7 +93,7 @@ class Backend:
         return self.for_origin((self._origin or Origin(""))._replace(operation=operation))
 
     def without_overwrites(self) -> Backend:
-        """Return a view whose `put` never replaces an object (`write_once.put`)."""
+        """Return a view whose `put` never replaces an object (`_put_once`)."""
         return self._view(_may_overwrite=False)
 
     def copying(self, bucket: str, source: Object, version_id: str) -> Backend:
@@ -334,7 +336,7 @@ class Backend:
                     transactions.put(state, stamped)
                 )
             else:
-                txn, written = write_once.put(state, stamped, self._rows.confirmed_ms)
+                txn, written = _put_once(state, stamped, self._rows.confirmed_ms)
             return Change(txn._replace(rows=txn.rows + other.rows, seen=txn.seen + other.seen), written)
 
         result = self._change_key(bucket_name, new.key, decide)
@@ -351,7 +353,7 @@ class Backend:
             check(current)
             replaces = ABSENT if current is None else current.seq
         if not self._may_overwrite:
-            if bucket.versioning == "Suspended" or replaces not in (None, ABSENT):  # see `write_once.put`
+            if bucket.versioning == "Suspended" or replaces not in (None, ABSENT):  # see `_put_once`
                 return None
             replaces = ABSENT
         origin = self._origin if bucket.notifications else None
@@ -437,3 +439,50 @@ def version_row_keys(bucket: str, key: str, version_id: str) -> list[RowKey]:
     """Return the keys of the rows in which a version is looked up first."""
     number = version_number(version_id)
     return [RowKey(rows.OBJECT, bucket, key), *([RowKey(rows.VERSION, bucket, key, -number)] if number else [])]
+
+
+# --- writing once -------------------------------------------------------------------------------------
+# The write of an access key with the role `backup`, which may repeat the current version but not replace it.
+
+RETRY_MS = 60_000
+"""A repeat within this time is a client's retry, and does not make the object younger."""
+_PER_WRITE = frozenset((
+    "at", "id", "foreign_id", "is_null", "upload", "blocks", "replicas", "coding", "lock", "arrived", "since",
+))
+"""The fields in which two writes of the same object may differ."""
+
+
+def _put_once(state: KeyState, new: Object, confirmed_ms: Callable[[], int | None]) -> Change:
+    """Add `new`, or renew the age and the lock of the current version if `new` repeats it. Raises AccessDenied.
+
+    A repeat adds no version, since enough of those would make a lifecycle rule delete the earlier ones.
+    """
+    bucket, current = state.bucket, state.current
+    if current is None:
+        # While versioning is suspended, a write also replaces a `null` version behind a delete marker.
+        if bucket.versioning != "Suspended" or not any(it.is_null and it.cid for it in state.older(ALL_VERSIONS)):
+            return transactions.put(state, new)
+    elif _compared(new) == _compared(current):
+        at_ms = new.at if new.at > current.at + RETRY_MS else current.at
+        wanted = object_lock.with_default_retention(bucket.lock, new.lock, at_ms)
+        renewed = current.replace(at=at_ms, lock=_at_least(current.lock, wanted, confirmed_ms))
+        rows: transactions.Rows = [] if renewed == current else [(current.row_key(bucket.name), renewed.value())]
+        return Change(state.transaction(rows), renewed)
+    raise S3Error("AccessDenied", "The role of this access key cannot overwrite an object", Key=new.key)
+
+
+def _at_least(lock: Lock, wanted: Lock, confirmed_ms: Callable[[], int | None]) -> dict[str, Any]:
+    """Return a lock that protects as `lock` and `wanted` do. Raises AccessDenied if that takes another mode."""
+    hold = {"hold": True} if wanted.get("hold") else {}
+    if "mode" not in wanted or (lock.get("mode") in (wanted["mode"], COMPLIANCE) and lock["until"] >= wanted["until"]):
+        return {**lock, **hold}
+    if not object_lock.may_change_lock(lock, wanted, confirmed_ms(), may_bypass=False):
+        raise S3Error("AccessDenied", "The role of this access key cannot change the mode of a lock")
+    return {**lock, **hold, "mode": wanted["mode"], "until": wanted["until"]}
+
+
+def _compared(obj: Object) -> dict[str, Any]:
+    if encryption.is_managed(obj.encryption):
+        # Each write has its own data key, so the ETag and checksums stand for the content.
+        obj = obj.replace(cid="", encryption=obj.encryption | dict.fromkeys(wrapping.FIELDS + part_binding.FIELDS))
+    return obj.json_fields() | dict.fromkeys(_PER_WRITE)

@@ -1,21 +1,23 @@
-"""The gateway's client for the node's control socket, whose parts are in `node_api/`."""
+"""The gateway's client for the node's control socket, whose larger parts are in `node_api/`."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import Client
 from p2pfs.client.argument_checks import Ref
 from p2pfs.core.ipld.cid import CID, begins_with_cid
+from p2pfs.core.json_records import decode
 from p2pfs.core.meta.ledger import Origin
+from p2pfs.core.status import dashboard_stats
+from p2pfs.core.status.capacity_trend import ClusterUsage
+from p2pfs.core.status.history import Events
 from p2pfs.crypt.encrypted_content import EncryptedContent
 from p2pfs.gateway.common.master_keys import MasterKeyCache
-from p2pfs.gateway.common.node_api.access import AccessClient
 from p2pfs.gateway.common.node_api.catalog import CatalogClient
-from p2pfs.gateway.common.node_api.dashboard import DashboardClient
 from p2pfs.gateway.common.node_api.downloads import Downloads
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_api.transport import Transport
@@ -107,3 +109,74 @@ class NodeClient(Client):
     def read_plain(self, content: EncryptedContent, offset: int, length: int) -> Iterator[bytes]:
         """Like `read` for encrypted content, which the node decrypts. Raises Corrupt."""
         return self.downloads.plain_range(content, offset, length)
+
+
+# --- access -------------------------------------------------------------------------------------------
+# Asks the node about tokens and access keys.
+
+class Admitted(NamedTuple):
+    """The response to ADMIT."""
+
+    id: str
+    role: str
+    expires: int
+    user: str = ""
+    doubt: str = ""
+    cookie: str = ""
+
+
+class AccessClient:
+    """The requests ADMIT, LOGOUT, TOKEN, SIGNER and KEYS. `Credentials` caches tokens and keys."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
+
+    def admit(self, token: str, is_login: bool = False) -> Admitted:
+        """Validate a token with the node, which makes a cookie for a login. Raises IdentityRefused or Forbidden."""
+        return decode(Admitted, self._transport.query("ADMIT", {"token": token, "is_login": is_login}))
+
+    def log_out(self, cookie: str) -> None:
+        """End a login on every gateway. Raises IdentityRefused if it is none, and Unready without a Raft majority."""
+        self._transport.query("LOGOUT", {"token": cookie})
+
+    def personal_token(self, role: str, seconds: int, user: str, subject: str) -> tuple[str, int]:
+        """Return a token for a person whom a provider has logged in, and its expiry."""
+        issued = self._transport.query("TOKEN", {"role": role, "seconds": seconds, "user": user, "subject": subject})
+        return issued["token"], issued["expires"]
+
+    def signer(self, access_key: str, login: str | None = None) -> dict[str, Any]:
+        """Return the permissions and the secret of an access key. Raises NotFound.
+
+        Raises IdentityRefused if `login`, a console's session of that key, is logged out.
+        """
+        return self._transport.query("SIGNER", {"access_key": access_key, "restricted": True, "login": login})
+
+    def record_key_use(self, access_key: str) -> None:
+        """Record that an access key has signed a request."""
+        self._transport.query("KEYS", {"do": "used", "access_key": access_key})
+
+
+# --- the dashboard ------------------------------------------------------------------------------------
+# Fetches the figures for the console's charts and history.
+
+class DashboardClient:
+    """The requests SHARDS, TRAFFIC, HISTORY and ROOM."""
+
+    def __init__(self, transport: Transport) -> None:
+        self._calls, self._deadline = transport.calls, transport.deadline
+
+    def shards(self) -> str:
+        """Return the state of the cluster's shards, one character per shard (see `core/status/dashboard_stats.py`)."""
+        return dashboard_stats.parse_shards(self._calls.request(self._deadline(), "SHARDS", "cluster"))
+
+    def traffic(self) -> list[dashboard_stats.TrafficSample]:
+        """Return the cluster's traffic over the last hour."""
+        return dashboard_stats.parse_traffic(self._calls.request(self._deadline(), "TRAFFIC", "cluster"))
+
+    def history(self) -> Events:
+        """Return the node's last failures, repairs, scrubs and alerts."""
+        return decode(Events, self._calls.object(self._deadline(), "HISTORY"))
+
+    def cluster_usage(self) -> ClusterUsage:
+        """Return the cluster's totals, its space over time, and the forecast."""
+        return decode(ClusterUsage, self._calls.object(self._deadline(), "ROOM", "usage"))

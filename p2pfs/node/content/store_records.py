@@ -17,12 +17,10 @@ from p2pfs.core.protocol.wire import Line
 from p2pfs.local_tree import ReadFailed, stat_attributes
 from p2pfs.net.server import Session
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.chunking import add_descriptor, add_live_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
-from p2pfs.node.transfer.intake import BytesSource, Intake
-from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.node.transfer.intake import BytesSource, Intake, SocketSource
+from p2pfs.node.transfer.leaf_ingest import FileIngest, add_descriptor, add_live_descriptor, add_stream
 from p2pfs.node.transfer.progress import report_progress
-from p2pfs.node.transfer.socket_source import SocketSource
 
 MAX_DEPTH = 512
 NON_ENTRY_RECORDS = ("PART", "LIVE", "META")

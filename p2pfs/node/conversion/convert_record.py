@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.conversion import Protection, has_replicas, why_not_now
@@ -12,13 +14,16 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.repair.audit_schedule import SHORT_WALK_S
+from p2pfs.core.status.capacity import usable_bytes
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.pieces import MIN_LEAF_BYTES
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.content.redundancy_policy import require_capacity
-from p2pfs.node.conversion.budget import ConversionBudget, Demand
 from p2pfs.node.services import Services
+from p2pfs.node.status.free_space import coded_layout, node_spaces
+from p2pfs.node.status.health import all_reports
 from p2pfs.node.stripes.converting_ingest import ConvertingIngest
 from p2pfs.node.stripes.find_blocks import BATCH_SIZE
 from p2pfs.node.upload import Upload
@@ -136,3 +141,74 @@ def _confirm_replicas(services: Services, leaves: Iterable[Multihash], replicas:
             if not has_replicas(topology, staying, shard_of(leaf), located.copies[leaf], replicas, on_disks):
                 advice = f"; bring back {', '.join(down.values())}" if down else ""
                 raise errors.TooFewNodes(f"the audit has not made all {replicas} replicas yet{advice}")
+
+
+# --- the budget ---------------------------------------------------------------------------------------
+# Limits the space that conversions take before the old layout gives it back, so that stores go on meanwhile.
+
+MAX_WAIT_S = 1800.0
+"""Surplus copies that stay for longer than this are not waited for."""
+
+
+class Demand(NamedTuple):
+    """A kind of conversion."""
+
+    policy: Redundancy
+    has_old_parity: bool
+    """Whether it replaces stripes, whose parity is garbage and comes back only after `gc_grace`."""
+
+
+class ConversionBudget:
+    """Grants half of the free space, to all coordinators together.
+
+    A conversion from replicas frees more than it takes, so that half is measured again whenever they have gone.
+    """
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._reserved: dict[Demand, tuple[int, float]] = {}
+        """The bytes of content that must still fit, and when that was decided."""
+        self._left: dict[Demand, int] = {}
+
+    def reset(self) -> None:
+        """Start afresh, because nothing is left to convert."""
+        self._reserved.clear()
+
+    def begin_pass(self) -> None:
+        """Measure the free space again when it is next needed."""
+        self._left.clear()
+
+    def take(self, demand: Demand) -> int:
+        """Return how many bytes of leaves may go into new stripes. Call `give_back` afterwards. Raises NoSpace."""
+        if demand not in self._left:
+            self._left[demand] = self._measure(demand)
+        if self._left[demand] > 0:
+            return self._left[demand]
+        if demand.has_old_parity:
+            raise errors.NoSpace(
+                "it leaves the rest of the free space to stores; add space, or wait until the old parity is collected "
+                "after [storage] gc_grace"
+            )
+        raise errors.NoSpace("the surplus copies of what is converted have yet to be dropped")
+
+    def give_back(self, demand: Demand, left_bytes: int) -> None:
+        """Record what a conversion has not used."""
+        self._left[demand] = left_bytes
+
+    def _measure(self, demand: Demand) -> int:
+        services, now = self._services, time.monotonic()
+        reports = all_reports(services)
+        nodes = node_spaces(services, [disk for it in reports for disk in it.disks])
+        layout = coded_layout(services, demand.policy)
+        fits = services.local.run(usable_bytes, nodes, layout) if layout else 0
+        # A member that is not current may not have counted its surplus copies yet.
+        is_freeing = any(it.temporary_bytes or not it.is_current for it in reports)
+        is_freeing |= services.audit.backlog.schedule.may_free_replicas
+        reserved, since = self._reserved.setdefault(demand, (fits // 2, now))
+        if not demand.has_old_parity and (not is_freeing or now > since + MAX_WAIT_S):
+            reserved, _ = self._reserved[demand] = fits // 2, now
+        # A round that adds little would renew the surplus copies, and so keep them from being dropped.
+        if fits - reserved < fits // 4:
+            services.audit.count_removals(SHORT_WALK_S)  # only a walk finds the replicas that are no longer needed
+            return 0
+        return max(1, (fits - reserved) // min(len(reports), max(1, services.conversions.backlog.records)))

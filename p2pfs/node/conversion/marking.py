@@ -103,7 +103,7 @@ def select(services: Services, refs: Sequence[str]) -> Selection:
 
 
 def selected(services: Services, selection: Selection) -> Iterator[Record]:
-    """Yield the selected objects and versions, and then the pins: see `objects_first.py`."""
+    """Yield the selected objects and versions, and then the pins: see `worker.py`."""
     for bucket, first, end in selection.ranges:
         for kind in (OBJECT, VERSION):  # in this order, because an overwritten object becomes a version
             for rows in row_pages(services.raft_node, RowKey(kind, bucket, first, MIN_VERSION), PAGE, end):

@@ -16,12 +16,11 @@ from p2pfs import errors, green
 from p2pfs.core.conversion import Backlog
 from p2pfs.core.disk_report import printable_text
 from p2pfs.core.repair.rate_limit import pause_after
-from p2pfs.node.conversion.budget import ConversionBudget
-from p2pfs.node.conversion.convert_record import convert_content
+from p2pfs.node.conversion.convert_record import ConversionBudget, convert_content
 from p2pfs.node.conversion.map_renewal import renew_maps
-from p2pfs.node.conversion.objects_first import ObjectsFirst
 from p2pfs.node.meta.pending_records import Record
 from p2pfs.node.services import Services
+from p2pfs.node.status.health import query_health
 from p2pfs.node.worker import Worker
 
 log = logging.getLogger(__name__)
@@ -113,3 +112,41 @@ class ConversionWorker(Worker):
         if current and current.protection == record.protection and not self._records.change([(current, converted)]):
             log.info("%s now has %s%s", record.title, converted.policy.title, " in part" * converted.is_pending)
             self._retry_s = STEP_S
+
+
+# --- objects first ------------------------------------------------------------------------------------
+# Makes the conversion of pins wait for that of objects.
+#
+# A snapshot takes over the stripes of its objects. In the other order its stripes would run across objects, each of
+# which would then have too little of a stripe to take it over, and be stored a second time. Only space depends on this
+# order.
+
+class ObjectsFirst:
+    """Objects that become pending during the wait do not prolong it, nor do those of a member that is stuck."""
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+        self._last_seq = 0
+        """The ledger's last change when the wait began."""
+
+    def may_code_pins(self) -> bool:
+        """Return whether the wait is over, and if so, let the index catch up with the new stripes. Raises Unready."""
+        services = self._services
+        with contextlib.suppress(errors.P2pfsError):  # pins do not need the ledger
+            services.proposer.refresh()
+        self._last_seq = self._last_seq or services.raft_node.complete_up_to
+        if self._is_converting():
+            return False
+        self._last_seq = 0
+        services.stripes.loader.await_index()
+        return True
+
+    def _is_converting(self) -> bool:
+        services, topology = self._services, self._services.stripes.exchange.topology()
+        backlogs = {id: it.conversions for id, it in query_health(services.cluster).items()}
+        backlogs[services.cluster.id] = services.conversions.backlog
+        working = {id for id, it in backlogs.items() if not it.waits_for}
+        return any(
+            it.row and it.row.seq <= self._last_seq and topology.coordinator(it.pin.cid.shard) in working
+            for it in services.conversions.objects()
+        )

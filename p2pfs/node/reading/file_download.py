@@ -11,13 +11,12 @@ from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import hash_zeros
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.node.reading.download_flusher import WriteBehind
 from p2pfs.node.reading.runs import RUN_BLOCKS, Run, RunReader, Slot, Wanted
 from p2pfs.node.transfer.blocks_in_flight import read_window
 from p2pfs.node.transfer.buffers import Buffers
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
-from p2pfs.store.blocks.io_jobs import export_block, file_has_leaves, write_range
+from p2pfs.store.blocks.io_jobs import export_block, file_has_leaves, flush, write_range
 
 CONCURRENT_BLOCKS = 3 * RUN_BLOCKS
 HOLES_PER_YIELD = 1024
@@ -145,3 +144,32 @@ def _is_zero_leaf(span: dag.Span) -> bool:
     # All but the last leaf of a hole have the profile's maximum length, a power of two, so few hashes are needed.
     is_full = not span.length & (span.length - 1)
     return is_full and span.cid.codec == RAW and span.cid.multihash == hash_zeros(span.cid.multihash[0], span.length)
+
+
+# --- flushing -----------------------------------------------------------------------------------------
+# Flushes a downloaded file to disk as it grows, so that the client's final sync has little left to wait for.
+
+FLUSH_BYTES = 16 * 1024 * 1024
+CACHED_BYTES = 256 * 1024 * 1024
+"""Larger files are dropped from the page cache once flushed, so they evict nothing else and reuse the same few pages.
+Fresh pages cost more than the file's SHA-256. Direct I/O would save more CPU time, but little elapsed time.
+"""
+
+
+class WriteBehind:
+    """Runs one flush at a time, so that a slow disk gets fewer, larger flushes and blocks only one thread."""
+
+    def __init__(self, local: LocalStore, fd: int, size: int) -> None:
+        self._local = local
+        self._fd = fd
+        self._stays_cached = size <= CACHED_BYTES
+        self._unflushed = 0
+        self._is_flushing = False
+
+    def wrote(self, count: int) -> None:
+        """Record `count` more bytes in the page cache. May block for a flush. Raises NoSpace."""
+        self._unflushed += count
+        if self._unflushed >= FLUSH_BYTES and not self._is_flushing:
+            self._unflushed, self._is_flushing = 0, True
+            self._local.run(flush, self._fd, self._stays_cached)
+            self._is_flushing = False

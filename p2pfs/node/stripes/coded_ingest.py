@@ -20,10 +20,9 @@ from p2pfs.core.stripes import pieces, stripe_map
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Locations, survival_of, weakest
-from p2pfs.node.stripes.batch_write import write_batch, write_pieces
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.leaf_planner import LeafPlanner, Plan
-from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
+from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved, write_batch, write_pieces
 from p2pfs.node.stripes.reuse import StripeReuse
 from p2pfs.node.stripes.stripe_judge import StripeJudge
 from p2pfs.node.transfer.buffers import CHECK_S, SMALL

@@ -1,15 +1,16 @@
 """The writing side of an upload: turns incoming data into blocks, replicates them, and produces a root.
 
-Large files arrive leaf by leaf (`chunking.py`, `leaf_ingest.py`). Small files, directories and symlinks arrive whole.
+Large files arrive leaf by leaf (`leaf_ingest.py`). Small files, directories and symlinks arrive whole.
 """
 
 from __future__ import annotations
 
+import collections
 import contextlib
 import functools
 import os
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NotRequired, TypedDict
+from typing import Any, NamedTuple, NotRequired, TypedDict
 
 from p2pfs import errors, green
 from p2pfs.core.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, DagLink, small_file
@@ -17,6 +18,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.directory import DirEntry, build_directory, build_symlink
 from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import multihash
+from p2pfs.core.protocol import block_batch
 from p2pfs.core.redundancy import Coding
 from p2pfs.core.stripes.survival import Survival
 from p2pfs.node.transfer.block_leases import MAX_INTERVAL_S
@@ -24,7 +26,7 @@ from p2pfs.node.transfer.buffers import SMALL, BufferPool
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.transfer.progress import Work
 from p2pfs.node.transfer.replicate import DedupPredictor, Replicas, Replicator
-from p2pfs.node.transfer.small_writes import SmallBlock, SmallWriteBatcher
+from p2pfs.pacing.budget import Budget
 from p2pfs.pacing.spool import Spool
 from p2pfs.store.blocks.io_jobs import IngestedLeaf, LeafData
 
@@ -417,3 +419,73 @@ class PendingDirectory:
         self._pending -= 1
         if not self._pending:
             self._ingest.directory(self._entries, self._on_done, self._attributes)
+
+
+# --- small blocks -------------------------------------------------------------------------------------
+# Batches the small blocks of a store, so that they share one greenlet, one message per member and one disk sync.
+#
+# Batches grow with the load: blocks that arrive while other batches are in flight join the next one.
+
+MAX_SMALL_IN_FLIGHT = 512
+MAX_SMALL_IN_FLIGHT_BYTES = 4 * 1024 * 1024
+"""Limits on the count and bytes of small files, directories and branches in flight. A single item may be larger."""
+MAX_BATCHES = 3
+"""Batches in flight at once: one being hashed, one being sent, and one being synced."""
+MIN_BATCH_SIZE = 32
+"""The number of waiting blocks needed to start another batch while one is in flight."""
+
+
+class SmallBlock(NamedTuple):
+    """A block of at most `buffers.SMALL` bytes."""
+
+    data: bytes
+    cid: CID | None
+    """None for a leaf, whose CID is computed with the batch."""
+    on_done: Callable[[CID], None]
+    """Called with the CID once the block is replicated."""
+
+
+class SmallWriteBatcher:
+    """Batches the small blocks of one store. `add` applies backpressure, so any number of blocks may be added."""
+
+    def __init__(
+        self, spawn: Callable[[str, Callable[[], None]], None],
+        replicate: Callable[[Sequence[SmallBlock]], Sequence[CID]]
+    ) -> None:
+        """`replicate` replicates a batch or raises. It is still called for later batches after an error."""
+        self.budget = Budget(MAX_SMALL_IN_FLIGHT, MAX_SMALL_IN_FLIGHT_BYTES)
+        self._spawn = spawn
+        self._replicate = replicate
+        self._waiting: collections.deque[SmallBlock] = collections.deque()
+        self._running = 0
+
+    def add(self, small: SmallBlock) -> None:
+        """Queue a block, waiting until the budget has capacity for it."""
+        self.budget.acquire(len(small.data))
+        self._waiting.append(small)
+        self._maybe_start()
+
+    def _maybe_start(self) -> None:
+        if len(self._waiting) >= (MIN_BATCH_SIZE if self._running else 1) and self._running < MAX_BATCHES:
+            self._running += 1
+            self._spawn("batch", self._run_batch)
+
+    def _run_batch(self) -> None:
+        batch = self._next_batch()
+        try:
+            cids = self._replicate(batch) if batch else ()
+        finally:
+            for small in batch:
+                self.budget.release(len(small.data))
+            self._running -= 1
+            self._maybe_start()
+        for small, cid in zip(batch, cids, strict=True):
+            small.on_done(cid)  # after the release above, because the callback may need budget too
+
+    def _next_batch(self) -> list[SmallBlock]:
+        """Take as many waiting blocks as fit into one message."""
+        batch: list[SmallBlock] = []
+        left = block_batch.BATCH_BYTES
+        while self._waiting and (left := left - block_batch.weight(len(self._waiting[0].data))) >= 0:
+            batch.append(self._waiting.popleft())
+        return batch

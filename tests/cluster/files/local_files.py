@@ -13,7 +13,7 @@ import pytest
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client
 from p2pfs.client.upload import encrypt as upload_encrypt
-from p2pfs.client.upload import send_tree
+from p2pfs.client.upload import send
 from p2pfs.local_tree import ReadFailed
 
 
@@ -66,14 +66,14 @@ def inside(ref: str, path: str) -> str:
 
 def make_unreadable(monkeypatch: pytest.MonkeyPatch, name: bytes) -> None:
     """Modes do not stop root."""
-    original = send_tree.open_file
+    original = send.open_file
 
     def open_file(path: bytes) -> int:
         if os.path.basename(path).startswith(name):
             raise ReadFailed(f"cannot read {path!r}")
         return original(path)
 
-    for module in (send_tree, upload_encrypt):
+    for module in (send, upload_encrypt):
         monkeypatch.setattr(module, "open_file", open_file)
 
 

@@ -14,7 +14,7 @@ import pytest
 from devtools.harness.cluster import Node
 from devtools.harness.mirror import NAME, Site
 from p2pfs import Client, errors
-from p2pfs.client.upload import send_tree
+from p2pfs.client.upload import send
 from tests.cluster.files.local_files import client as client
 from tests.cluster.files.local_files import files, inside, make, make_unreadable, mode, store, without_notes
 from tests.cluster.files.local_files import node as node
@@ -168,9 +168,9 @@ def test_notes_survive_rename_restore_and_a_mirror(client: Client, tmp_path: Pat
 
 def test_delete_keeps_a_file_that_the_node_could_not_read(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     tree = make(make("tree", "a"), "sub/large", text="x" * 200_000)
-    original = send_tree.open_file
+    original = send.open_file
     monkeypatch.setattr(  # the node gets the descriptor of a large file
-        send_tree, "open_file", lambda path: os.open(path, os.O_WRONLY) if b"large" in path else original(path)
+        send, "open_file", lambda path: os.open(path, os.O_WRONLY) if b"large" in path else original(path)
     )
     stored = client.store(tree, strict=False)
     assert [it.kind for it in stored.left_out] == ["unread"]

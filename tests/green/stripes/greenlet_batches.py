@@ -23,11 +23,10 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.node.handlers.peers.blocks import stow
 from p2pfs.node.stripes import block_exchange, codec, coded_ingest
 from p2pfs.node.stripes.coded_ingest import CodedIngest
-from p2pfs.node.transfer import chunking, leaf_ingest
+from p2pfs.node.transfer import leaf_ingest
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.chunking import add_stream
 from p2pfs.node.transfer.intake import BytesSource
-from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.node.transfer.leaf_ingest import FileIngest, add_stream
 from p2pfs.pacing.spool import SpoolLimits
 from tests.green.stripes.ingest_site import LEAF_BYTES, Site, cid_of
 from tests.green.trickle import Trickle
@@ -87,7 +86,7 @@ def new_leaves(count: int, seed: int = 0) -> list[bytes]:
 
 @pytest.fixture(autouse=True)
 def small_and_patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(chunking, "MAX_BLOCK", 2 * LEAF_BYTES)  # a buffer holds two leaves, as it does by default
+    monkeypatch.setattr(leaf_ingest, "MAX_BLOCK", 2 * LEAF_BYTES)  # a buffer holds two leaves, as it does by default
     monkeypatch.setattr(block_exchange, "PATIENCE_S", 60.0)
     monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 600.0)  # so a batch that waits for it fails the test
 

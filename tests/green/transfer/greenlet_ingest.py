@@ -11,8 +11,7 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.import_profile import Profile
-from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
-from p2pfs.node.transfer.small_writes import MAX_SMALL_IN_FLIGHT
+from p2pfs.node.transfer.ingest import MAX_SMALL_IN_FLIGHT, Ingest, PendingDirectory
 from tests.green.world import ScriptedCluster
 
 WAIT_S = 60.0

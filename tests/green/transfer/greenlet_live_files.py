@@ -14,9 +14,8 @@ from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.import_profile import profile as named
 from p2pfs.core.ipld.unixfs import encode_attributes
 from p2pfs.local_tree import ReadFailed
-from p2pfs.node.transfer.chunking import add_live_descriptor
 from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.node.transfer.leaf_ingest import FileIngest, add_live_descriptor
 from tests.green.world import ScriptedCluster
 from tests.unit.core.dags import BlockDict, add_file
 

@@ -11,9 +11,9 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.node.transfer import intake, socket_source
+from p2pfs.node.transfer import intake
+from p2pfs.node.transfer.intake import SocketSource
 from p2pfs.node.transfer.progress import Work
-from p2pfs.node.transfer.socket_source import SocketSource
 from p2pfs.pacing import receiving
 
 
@@ -29,7 +29,7 @@ def ends() -> Iterator[SimpleNamespace]:
 def test_threads_hash_exactly_the_body_and_the_connection_is_left_as_it_was(ends, monkeypatch):
     hashed, view = [], memoryview(bytearray(100))
     recorder = SimpleNamespace(update=lambda data: hashed.append((threading.get_native_id(), bytes(data))))
-    monkeypatch.setitem(socket_source.HASHES, "MD5", lambda: recorder)
+    monkeypatch.setitem(intake.HASHES, "MD5", lambda: recorder)
     with closing(SocketSource(ends.ingest, ends.server.fileno(), b"head", 10, ["MD5"])) as source:
         assert [source.read_arrived(view[:3]), source.read_arrived(view[3:])] == [3, 1]
         ends.client.sendall(b"-body-next")

@@ -21,15 +21,14 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.import_profile import Profile
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.node.reading import download_flusher
+from p2pfs.node.reading import file_download
 from p2pfs.node.reading.file_download import FileDownload
 from p2pfs.node.reading.reader import Reader
 from p2pfs.node.transfer import buffers
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.chunking import add_descriptor, add_stream
 from p2pfs.node.transfer.ingest import Ingest
 from p2pfs.node.transfer.intake import BytesSource
-from p2pfs.node.transfer.leaf_ingest import FileIngest
+from p2pfs.node.transfer.leaf_ingest import FileIngest, add_descriptor, add_stream
 from p2pfs.node.transfer.replicate import MAX_HAVE_MISSES
 from p2pfs.node.upload import Uploads
 from tests.green.trickle import Trickle
@@ -238,8 +237,8 @@ def fetched(world: ScriptedCluster, data: bytes, path: Path) -> bytes:
 def test_download_is_flushed_and_large_one_evicted(
     world: ScriptedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mib: int, steps: list[object]
 ) -> None:
-    monkeypatch.setattr(download_flusher, "FLUSH_BYTES", 4 * MIB)
-    monkeypatch.setattr(download_flusher, "CACHED_BYTES", 4 * MIB)
+    monkeypatch.setattr(file_download, "FLUSH_BYTES", 4 * MIB)
+    monkeypatch.setattr(file_download, "CACHED_BYTES", 4 * MIB)
     taken: list[object] = []
     monkeypatch.setattr(os, "fdatasync", lambda fd: taken.append("sync"))
     monkeypatch.setattr(os, "posix_fadvise", lambda fd, start, length, advice: taken.append(advice))
@@ -250,7 +249,7 @@ def test_download_is_flushed_and_large_one_evicted(
 
 def test_a_flush_holds_no_buffer(world: ScriptedCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     held: list[int] = []
-    monkeypatch.setattr(download_flusher, "FLUSH_BYTES", 2 * MIB)
+    monkeypatch.setattr(file_download, "FLUSH_BYTES", 2 * MIB)
     monkeypatch.setattr(os, "fdatasync", lambda fd: held.append(world.buffers.in_use))
     fetched(world, random.randbytes(2 * MIB), tmp_path / "back")
     assert held == [0]
@@ -262,7 +261,7 @@ def test_a_flush_that_fails_ends_the_fetch(
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(download_flusher, "FLUSH_BYTES", 2 * MIB)
+    monkeypatch.setattr(file_download, "FLUSH_BYTES", 2 * MIB)
     monkeypatch.setattr(os, "fdatasync", fail)
     with pytest.raises(errors.NoSpace, match="cannot write the output file: Input/output error"):
         fetched(world, random.randbytes(2 * MIB), tmp_path / "back")

@@ -12,7 +12,7 @@ from p2pfs.core.ipld import car
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.handlers import multipart
-from p2pfs.node.content.snapshot_builder import SnapshotBuilder
+from p2pfs.node.handlers.buckets.snapshot import SnapshotBuilder
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import get, put, with_bucket
 from tests.sim.nodes.clusters import (

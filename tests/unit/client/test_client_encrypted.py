@@ -19,7 +19,7 @@ from p2pfs.client.download import decrypt, encrypted_dir
 from p2pfs.client.encryption_secrets import Settings, read_key_file, read_settings
 from p2pfs.client.thread_map import map_ordered
 from p2pfs.client.upload import encrypt as upload_encrypt
-from p2pfs.client.upload.encrypt_file import FileEncryptor
+from p2pfs.client.upload.encrypt import FileEncryptor
 from p2pfs.core.protocol import wire
 from p2pfs.crypt import directory_index, keys, segments
 from p2pfs.crypt.directory_index import IndexRow

@@ -12,7 +12,7 @@ from p2pfs import errors
 from p2pfs.core.buckets.rows import Object, pack_sizes
 from p2pfs.crypt import part_binding
 from p2pfs.crypt.encrypted_content import MAX_STREAMS, EncryptedContent, runs_of
-from p2pfs.gateway.buckets import sse, write_once
+from p2pfs.gateway.buckets import backend, sse
 from p2pfs.gateway.buckets.encrypted_content import Encryptor, content_of
 
 GOLDEN = json.loads((Path(__file__).parents[2] / "vectors/crypt/bound_parts.json").read_text())
@@ -56,7 +56,7 @@ def test_the_mac_key_of_another_upload_is_of_no_use() -> None:
 
 def test_a_backup_key_may_repeat_an_upload() -> None:
     one, other = (Object("", 0, 0, 0, encryption={"sse": "AES256", "binding": it, "mac": it}) for it in "ab")
-    assert write_once._compared(one) == write_once._compared(other)
+    assert backend._compared(one) == backend._compared(other)
 
 
 @pytest.mark.trouble

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 from collections.abc import Callable
 from typing import Any
 from xml.etree.ElementTree import Element, tostring
@@ -11,15 +12,17 @@ from xml.etree.ElementTree import Element, tostring
 from p2pfs.core.buckets import lifecycle
 from p2pfs.core.buckets.encryption import SSE_S3
 from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
+from p2pfs.core.buckets.object_lock import AFTER_HOLD, DAY_MS
 from p2pfs.core.buckets.rows import BucketInfo, dump_value
 from p2pfs.core.mirror.omissions import ACCOUNT_BLOCK, DEFAULT_EVENT_HOLDS, WIDER_DENIES, Omissions
-from p2pfs.node.mirror.s3.locks import max_days
+from p2pfs.node.mirror.s3.listing import Version
 from p2pfs.node.mirror.s3.minio_account import MinioAccount
-from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server
+from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server, Strings
 from p2pfs.s3_formats import cors_xml, encryption_config, lifecycle_xml, object_lock_xml
 from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.access.public_access import BLOCK_SETTINGS, read_ownership
 from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.object_lock_xml import HOLD, MODE, UNTIL
 from p2pfs.s3_formats.website_config import read_website
 from p2pfs.s3_formats.xml_documents import MAX_BUCKET_TAGS, flag_at, read, read_tagging, read_versioning, value_at
 
@@ -245,3 +248,33 @@ def _block(body: bytes) -> dict[str, bool]:
 
 def _ownership(body: bytes) -> str:
     return read_ownership(value_at(read(body, "OwnershipControls"), "Rule/ObjectOwnership"))
+
+
+# --- locks --------------------------------------------------------------------------------------------
+# Reads a version's lock from the headers of its source. The result is never weaker than the original.
+
+_PREFIX = "x-amz-object-lock-"
+EVENT_HOLD, _DAYS, _YEARS = (f"{_PREFIX}event-hold{it}" for it in ("", "-duration-days", "-duration-years"))
+
+
+def lock_of(version: Version, headers: Strings, now_ms: int) -> dict[str, Any]:
+    """Return the lock that the headers show. Raises Failed, S3Error."""
+    fields = {name: it for name, it in headers.items() if it and name.startswith(_PREFIX)}
+    if unknown := fields.keys() - {MODE, UNTIL, HOLD, EVENT_HOLD, _DAYS, _YEARS}:
+        raise Failed(f"it has a kind of lock that p2pfs does not know: {min(unknown)[:80]}")
+    if fields.get(EVENT_HOLD, "OFF") == "OFF":
+        return object_lock_xml.from_headers(fields, 0)
+    past = {UNTIL: object_lock_xml.format_date(max(1, version.at))}
+    lock = object_lock_xml.from_headers(past | fields, 0)
+    # A date that only follows the clock would change the row in each round. The extra day covers the skew.
+    days = max_days(fields.get(_DAYS, ""), fields.get(_YEARS, "")) + 1
+    if lock["until"] <= now_ms + days * DAY_MS:
+        lock = object_lock_xml.from_headers(fields | past, 0)
+    return lock | {"hold": True, AFTER_HOLD: days}
+
+
+def max_days(days: str, years: str) -> int:
+    """Return the most days that a period can have; either text may be empty. Raises Failed."""
+    if not re.fullmatch("[0-9]{0,5} [0-9]{0,3}", f"{days} {years}"):
+        raise Failed("the duration of its event hold is invalid")
+    return max(int(days or 0), 366 * int(years or 0))

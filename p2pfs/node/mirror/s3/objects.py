@@ -14,10 +14,9 @@ from p2pfs.core.buckets.object_lock import AFTER_HOLD
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.master_keys.wrapping import key_name
 from p2pfs.core.mirror.omissions import EVENT_HOLDS, OBJECT_GRANTS, Omissions
-from p2pfs.node.mirror.s3.bucket_settings import NOT_CONFIGURED, has_grants
+from p2pfs.node.mirror.s3.bucket_settings import NOT_CONFIGURED, has_grants, lock_of
 from p2pfs.node.mirror.s3.content_check import stored_checksums
 from p2pfs.node.mirror.s3.listing import Keys, Version, list_keys
-from p2pfs.node.mirror.s3.locks import lock_of
 from p2pfs.node.mirror.s3.server import Failed, Response, Server, Strings
 from p2pfs.s3_formats import encryption_config, object_lock_xml
 from p2pfs.s3_formats.header_text import META, STORAGE_CLASS, STORAGE_CLASSES, STORED_HEADERS, check_value

@@ -14,7 +14,7 @@ from p2pfs.core.auth.revocations import LOGIN_LEASE_S
 from p2pfs.core.auth.rights import ROLES, Right
 from p2pfs.gateway.common import ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator, is_from_this_machine
-from p2pfs.gateway.common.node_api.access import Admitted
+from p2pfs.gateway.common.node_client import Admitted
 
 NOTHING = Right(0)
 COOKIE = "p2pfs-4880=good"

@@ -12,8 +12,7 @@ from werkzeug.test import Client
 from p2pfs.core.ipld.cid import CID
 from p2pfs.gateway.common import response_cache, ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator
-from p2pfs.gateway.common.node_api.access import Admitted
-from p2pfs.gateway.common.node_client import NodeClient, Resolved
+from p2pfs.gateway.common.node_client import Admitted, NodeClient, Resolved
 from p2pfs.gateway.router import Router
 
 DATA = b"0123456789"

@@ -170,7 +170,7 @@ def test_incomplete_uploads_are_aborted_with_their_parts(site: FakeRaftNode) -> 
 
 
 def test_rule_scans_only_its_prefix(site: FakeRaftNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.node.buckets.expiry.PAGE", 1)
+    monkeypatch.setattr("p2pfs.node.buckets.lifecycle_worker.PAGE", 1)
     site.put("bucket", "b", 99, lifecycle=[RULE])
     for key in ("a", "tmp/", "tmp/old", "u", "v"):
         site.put("object", key, 31)

@@ -12,8 +12,8 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.ipld.import_profile import profile
-from p2pfs.node.transfer import chunking
-from p2pfs.node.transfer.chunking import add_descriptor
+from p2pfs.node.transfer import leaf_ingest
+from p2pfs.node.transfer.leaf_ingest import add_descriptor
 from p2pfs.store.blocks.io_jobs import read_range
 
 
@@ -66,8 +66,8 @@ def test_an_empty_file_is_read_by_a_native_job_and_not_on_the_hub(
         assert in_job, "on the hub"
         return False
 
-    monkeypatch.setattr(chunking, "has_unsized_content", check_in_job)
-    monkeypatch.setattr(chunking, "_add_fixed", lambda *_: None)
+    monkeypatch.setattr(leaf_ingest, "has_unsized_content", check_in_job)
+    monkeypatch.setattr(leaf_ingest, "_add_fixed", lambda *_: None)
     (tmp_path / "empty").touch()
     with open(tmp_path / "empty", "rb") as opened:
         add_descriptor(new_file(run), opened.fileno(), b"empty")
