@@ -19,7 +19,7 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.swim.membership import Membership
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.stripes import components
-from p2pfs.node.stripes.batch_ingest import BatchIngest
+from p2pfs.node.stripes.batch_ingest import CutBatch
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.store.disks.mounted_disk import Disk
 from tests.sim.nodes.blocks import delete
@@ -406,9 +406,9 @@ def put_together(machine, contents):
         sizes.append(len(batch))
         return add(ingest, batch)
 
-    sizes, add = [], BatchIngest.add_objects
+    sizes, add = [], CutBatch.add_contents
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(BatchIngest, "add_objects", counted)
+        patch.setattr(CutBatch, "add_contents", counted)
         running = [gevent.spawn(machine.s3, "PUT", f"/bkt/{key}", it) for key, it in enumerate(contents)]
         return [it.get().status for it in running], max(sizes)
 

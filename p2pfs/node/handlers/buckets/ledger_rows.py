@@ -36,7 +36,6 @@ def rows(services: Services, session: Session, line: Line) -> None:
     - `last_version`: the highest `version` among the rows of a kind, bucket and key, or 0.
     - `alias`: the arguments of `LedgerReader.aliased`.
     - `usage`: the number and total bytes of a bucket's rows of one kind.
-    - `records`: the names of the records that STORE accepts.
     - `policy`: the redundancy policy for new objects of this bucket, as `[data, parity]`.
     - `leaf_bytes`: the size up to which content is one leaf with this node's chunker, and so may be sent with WRITE.
     - `readiness`: whether writes would succeed, with and without this node.
@@ -59,10 +58,6 @@ def rows(services: Services, session: Session, line: Line) -> None:
     services.stripes.loader.reads.note_rows(
         row[5] for name in ("places", "rows", "versions") for row in response.get(name, ()) if row
     )
-    if request.get("records"):
-        response["records"] = list(wire.RECORDS)
-    if request.get("verbs"):
-        response["verbs"] = list(wire.VERBS)
     if isinstance(request.get("policy"), str):
         response["policy"] = bucket_policy(services, request["policy"])
     if request.get("readiness"):

@@ -24,6 +24,7 @@ def test_a_default_that_is_set_just_before_the_commit_keeps_plaintext_out(keys: 
         return [next((key for key, seq in it.seen if seq not in (ABSENT, EXISTS, 2)), 3) for it in changes]
 
     proposer = Mock(commit_all=commit_all, commit=lambda change: commit_all([change])[0])
-    objects = Objects(Mock(read=lambda function: function(reader)), proposer, lambda: 1)
+    raft_node = Mock(read=lambda function: function(reader), cached_rows=lambda _: {row_key: reader.row()})
+    objects = Objects(raft_node, proposer, lambda: 1)
     with pytest.raises(errors.Refused, match="only encrypted objects"):
         objects.put("vault", [Object(key, 0, 0, 0, "bafkqaaa") for key in keys])
