@@ -127,7 +127,7 @@ def test_a_pin_stays_if_the_last_sync_was_during_its_store(folder):
 
     a, b = cluster = with_pins(folder, 2)
     with contextlib.ExitStack() as stack:
-        before(store, "publish_pins", sync_and_part)
+        before(store, "commit_pins", sync_and_part)
         pin(a, "slow")
         remove_without_trace(b)
     assert agreed_names(cluster) == {"slow"}

@@ -9,15 +9,16 @@ import pytest
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.delays import DELAYS
 from devtools.sim.gate import Gate, before
-from p2pfs.node.conversion import convert_record, worker
+from p2pfs.node.conversion import worker
 from p2pfs.node.meta.pending_records import PendingRecords
 from p2pfs.node.repair.resync import Resync
+from p2pfs.node.upload import Upload
 from tests.sim.nodes.clusters import audit_all, leaves, names, promise, read, start, store, survival
 
 COPIES = {"2": 12, "3": 18, "2+1": 3 * 3 + 2, "3+1": 3 * 4 + 2, "2+2": 3 * 4 + 3, "3+2": 3 * 5 + 3, "4+2": 2 * 6 + 3}
 """The stripes of five leaves, of which those that fill none are cut, and a sixth that is too small for a stripe."""
 STEPS = {
-    "begun": (worker, "convert_content"), "written": (convert_record, "renew_leases"),
+    "begun": (worker, "convert_content"), "written": (Upload, "finish"),
     "confirmed": (worker, "convert_content", True), "recorded": (worker.ConversionWorker, "_convert", True),
 }
 SLOW = [
