@@ -91,13 +91,13 @@ ORDER = {
     "core": "ipld placement problems audit_counts < source < redundancy < meta swim stripes "
     "< repair < buckets < raft auth master_keys < protocol < ledger_merge status < mirror",
     "store": "age_clock datadir layout < migrate < index < packs < blocks meta < disks < metadata_copy",
-    "node": "worker gateway_child auto_https < members < transfer < reading stripes meta < mark scrub < keys repair "
+    "node": "worker gateway_child auto_https < members < transfer < reading stripes meta < mark scrub upload < keys repair "
     "< buckets disks gateway_process "
     "< certificate_watcher services < content < pins < recovery < mirror < status < alerts conversion < handlers "
     "< node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
-    "node/mirror/s3": "back_off < server < listing < locks minio_account < bucket_settings content_check plan "
-    "< objects < download hidden_keys < source",
+    "node/mirror/s3": "server < listing < minio_account < bucket_settings content_check plan "
+    "< objects < download < source",
     "client": "answers reports minio_iam < rpc < download < encrypted_links < upload mount share < backup "
     "< api < client",
     "gateway": "http < common < buckets oidc < ipfs s3 < files website < api web < share "

@@ -123,7 +123,7 @@ class Txn(NamedTuple):
     """Preconditions: no row with the same kind, bucket and key has a lower `version`."""
     turn: Turn | None = None
     source: SourceRow | None = None
-    """Only the node that receives CHANGE acts on it (`node/content/commit_uploads.py`)."""
+    """Only the node that receives CHANGE acts on it (`node/handlers/buckets/ledger_rows.py`)."""
 
     @property
     def weight(self) -> int:

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import copy
 import functools
 import itertools
 import random
@@ -14,7 +13,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import green
-from p2pfs.core.buckets import rows, transactions
+from p2pfs.core.buckets import encryption, object_lock, rows, transactions
+from p2pfs.core.buckets.object_lock import COMPLIANCE, Lock
 from p2pfs.core.buckets.rows import (
     BUCKET_TTL_S,
     BucketInfo,
@@ -27,13 +27,15 @@ from p2pfs.core.buckets.rows import (
 )
 from p2pfs.core.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, KeyState
 from p2pfs.core.buckets.turns import Turns
+from p2pfs.core.master_keys import wrapping
 from p2pfs.core.meta.ledger import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, SourceRow, Txn
-from p2pfs.gateway.buckets import write_once
+from p2pfs.core.protocol.uploads import SmallPut
+from p2pfs.crypt import part_binding
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
 from p2pfs.gateway.buckets.object_headers import marker_headers
+from p2pfs.gateway.buckets.object_upload import ObjectUpload, SmallObjects
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.buckets.read_batching import ObjectReads
-from p2pfs.gateway.buckets.small_object_batching import SmallObjects
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS
@@ -71,7 +73,8 @@ class Backend:
         self._origin = node.origin
         self._may_overwrite = True
         self._source: SourceRow | None = None
-        self.small_objects = SmallObjects(node)
+        self._upload: ObjectUpload | None = None
+        self._small_objects = SmallObjects(node)
         self.reads = ObjectReads(node)
         self._policy_cache: TtlCache[str] = TtlCache(MAX_CACHED_BUCKETS)
         self._bucket_cache: TtlCache[BucketInfo] = TtlCache(MAX_CACHED_BUCKETS)
@@ -79,35 +82,41 @@ class Backend:
 
     def within(self, transaction: BatchTransaction) -> Backend:
         """Return a view for deletions that reads through a transaction and stages its writes there."""
-        view = copy.copy(self)
-        view._rows = transaction
-        return view
+        return self._view(_rows=transaction)
 
     def for_origin(self, origin: Origin) -> Backend:
         """Return a view whose writes tell the leader who made them, in buckets with notification rules."""
-        view = Backend.__new__(Backend)  # copy.copy takes five times as long
-        view.__dict__ = vars(self) | {"_origin": origin}
-        return view
+        return self._view(_origin=origin)
 
     def for_operation(self, operation: str) -> Backend:
         """Return a view whose writes cause the events of this S3 operation."""
         return self.for_origin((self._origin or Origin(""))._replace(operation=operation))
 
     def without_overwrites(self) -> Backend:
-        """Return a view whose `put` never replaces an object (`write_once.put`)."""
-        view = copy.copy(self)
-        view._may_overwrite = False
-        return view
+        """Return a view whose `put` never replaces an object (`_put_once`)."""
+        return self._view(_may_overwrite=False)
 
     def copying(self, bucket: str, source: Object, version_id: str) -> Backend:
         """Return a view whose writes may share the content of this object, even if it is deleted meanwhile."""
-        view = copy.copy(self)
         row_key = self._require(bucket, source.key, version_id)[1] if version_id else source.row_key(bucket)
-        view._source = SourceRow(row_key, source.seq, source.cid)
+        return self._view(_source=SourceRow(row_key, source.seq, source.cid))
+
+    def open_upload(self, bucket: str, may_batch: bool = False) -> ObjectUpload:
+        """Return an upload for a `with` block. It `may_batch` if its row is written by `put` without `along_with`."""
+        return ObjectUpload(self._node, bucket, self._small_objects if may_batch else None)
+
+    def committing(self, upload: ObjectUpload) -> Backend:
+        """Return a view for the one write that names the content of this upload."""
+        return self._view(_upload=upload)
+
+    def _view(self, **changes: object) -> Backend:
+        view = Backend.__new__(Backend)  # copy.copy takes five times as long
+        view.__dict__ = vars(self) | changes
         return view
 
     def _submit(self, change: Txn) -> int | RowKey:
-        return self._rows.change(checks.check_size(change._replace(source=self._source) if self._source else change))
+        change = checks.check_size(change._replace(source=self._source) if self._source else change)
+        return self._rows.change(change) if self._upload is None else self._upload.commit(change)
 
     def commit(self, change: Txn) -> bool:
         """Commit a transaction, or return False if a row that it depends on has changed."""
@@ -296,27 +305,23 @@ class Backend:
 
     def put(
         self, bucket_name: str, new: Object, check: Callable[[Object | None], None] | None,
-        content: bytes | None = None, along_with: Callable[[], Txn] | None = None,
+        along_with: Callable[[], Txn] | None = None,
     ) -> Object:
         """Write `new` as the current version of its key.
 
         `check` raises if the previous version fails a precondition. Without `check`, a write to an unversioned bucket
-        needs no prior read. `content` is the data of a small object that has not been stored yet. `along_with` returns
-        more rows and `seen` for each attempt, or raises.
+        needs no prior read. `along_with` returns more rows and `seen` for each attempt, or raises.
         """
         cached = self.cached_bucket(bucket_name)
         _check_encrypted(cached, new)
+        if self._upload is not None and self._upload.unsent is not None:
+            if written := self._try_batch(self._upload, cached, new, check):
+                return written
+            new = new.with_content(self._upload.send_unsent())
         is_plain = check is None and along_with is None and self._may_overwrite
         unread = transactions.put_unread(cached, new) if is_plain else None
-        change = unread and checks.check_size(self._with_origin(cached, unread.txn._replace(turn=NEWCOMER)))
-        if content is not None:
-            stored = self.small_objects.write(bucket_name, content, change)
-            new = new.replace(cid=stored.cid, blocks=1, replicas=stored.replicas, coding=stored.coding)
-            is_written = isinstance(stored.outcome, int)
-        else:
-            is_written = change is not None and self.commit(change)
-        if is_written and unread is not None and unread.version is not None:
-            return new.replace(id=unread.version.id)
+        if unread and unread.version and self.commit(self._with_origin(cached, unread.txn._replace(turn=NEWCOMER))):
+            return unread.version
 
         def decide(state: KeyState, _: Object | None) -> Change:
             other = NO_CHANGE if along_with is None else along_with()
@@ -331,12 +336,28 @@ class Backend:
                     transactions.put(state, stamped)
                 )
             else:
-                txn, written = write_once.put(state, stamped, self._rows.confirmed_ms)
+                txn, written = _put_once(state, stamped, self._rows.confirmed_ms)
             return Change(txn._replace(rows=txn.rows + other.rows, seen=txn.seen + other.seen), written)
 
         result = self._change_key(bucket_name, new.key, decide)
         assert result is not None, "a put always has a result"
         return result
+
+    def _try_batch(
+        self, upload: ObjectUpload, bucket: BucketInfo, new: Object, check: Callable[[Object | None], None] | None
+    ) -> Object | None:
+        """Let the node make the first attempt of `put`. It knows no preconditions, only the row that has met them."""
+        replaces = None
+        if check is not None:
+            _, (current,) = self.read_rows(bucket.name, new.row_key(bucket.name))
+            check(current)
+            replaces = ABSENT if current is None else current.seq
+        if not self._may_overwrite:
+            if bucket.versioning == "Suspended" or replaces not in (None, ABSENT):  # see `_put_once`
+                return None
+            replaces = ABSENT
+        origin = self._origin if bucket.notifications else None
+        return upload.try_batch(SmallPut(bucket.name, new.key, new.value(), bucket.seq, replaces, origin))
 
     def replace(self, bucket: str, old: Object, to_bucket: str, new: Object) -> Object:
         """Replace a current version by one with the same key or a free one, in one transaction. Raises Refused."""
@@ -418,3 +439,50 @@ def version_row_keys(bucket: str, key: str, version_id: str) -> list[RowKey]:
     """Return the keys of the rows in which a version is looked up first."""
     number = version_number(version_id)
     return [RowKey(rows.OBJECT, bucket, key), *([RowKey(rows.VERSION, bucket, key, -number)] if number else [])]
+
+
+# --- writing once -------------------------------------------------------------------------------------
+# The write of an access key with the role `backup`, which may repeat the current version but not replace it.
+
+RETRY_MS = 60_000
+"""A repeat within this time is a client's retry, and does not make the object younger."""
+_PER_WRITE = frozenset((
+    "at", "id", "foreign_id", "is_null", "upload", "blocks", "replicas", "coding", "lock", "arrived", "since",
+))
+"""The fields in which two writes of the same object may differ."""
+
+
+def _put_once(state: KeyState, new: Object, confirmed_ms: Callable[[], int | None]) -> Change:
+    """Add `new`, or renew the age and the lock of the current version if `new` repeats it. Raises AccessDenied.
+
+    A repeat adds no version, since enough of those would make a lifecycle rule delete the earlier ones.
+    """
+    bucket, current = state.bucket, state.current
+    if current is None:
+        # While versioning is suspended, a write also replaces a `null` version behind a delete marker.
+        if bucket.versioning != "Suspended" or not any(it.is_null and it.cid for it in state.older(ALL_VERSIONS)):
+            return transactions.put(state, new)
+    elif _compared(new) == _compared(current):
+        at_ms = new.at if new.at > current.at + RETRY_MS else current.at
+        wanted = object_lock.with_default_retention(bucket.lock, new.lock, at_ms)
+        renewed = current.replace(at=at_ms, lock=_at_least(current.lock, wanted, confirmed_ms))
+        rows: transactions.Rows = [] if renewed == current else [(current.row_key(bucket.name), renewed.value())]
+        return Change(state.transaction(rows), renewed)
+    raise S3Error("AccessDenied", "The role of this access key cannot overwrite an object", Key=new.key)
+
+
+def _at_least(lock: Lock, wanted: Lock, confirmed_ms: Callable[[], int | None]) -> dict[str, Any]:
+    """Return a lock that protects as `lock` and `wanted` do. Raises AccessDenied if that takes another mode."""
+    hold = {"hold": True} if wanted.get("hold") else {}
+    if "mode" not in wanted or (lock.get("mode") in (wanted["mode"], COMPLIANCE) and lock["until"] >= wanted["until"]):
+        return {**lock, **hold}
+    if not object_lock.may_change_lock(lock, wanted, confirmed_ms(), may_bypass=False):
+        raise S3Error("AccessDenied", "The role of this access key cannot change the mode of a lock")
+    return {**lock, **hold, "mode": wanted["mode"], "until": wanted["until"]}
+
+
+def _compared(obj: Object) -> dict[str, Any]:
+    if encryption.is_managed(obj.encryption):
+        # Each write has its own data key, so the ETag and checksums stand for the content.
+        obj = obj.replace(cid="", encryption=obj.encryption | dict.fromkeys(wrapping.FIELDS + part_binding.FIELDS))
+    return obj.json_fields() | dict.fromkeys(_PER_WRITE)

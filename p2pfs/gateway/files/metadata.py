@@ -78,7 +78,7 @@ def set_headers(node: CallerNode, path: str, new: NewMetadata) -> ObjectMetadata
     copy.authorize(node, backend)
     check_revision(new.revision, _describe(node, bucket, old).revision, "the object")
     if changed != old:
-        changed = backend.replace(bucket, old, bucket, copy.build(node, backend))
+        changed = copy.replace(node, backend, old)
     return _describe(node, bucket, changed)
 
 

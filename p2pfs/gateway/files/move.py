@@ -206,7 +206,7 @@ class _Plan:
         backend.check_replace(bucket, old, to_bucket, to_key)
         losses = _losses(node, copy, backend.cached_bucket(bucket), backend.cached_bucket(to_bucket))
         self.lost |= dict.fromkeys([*losses, *self._lost_redundancy(copy)])
-        self._steps.append((row, lambda: backend.replace(bucket, old, to_bucket, copy.build(node, backend))))
+        self._steps.append((row, lambda: copy.replace(node, backend, old)))
 
     def _lost_redundancy(self, copy: ObjectCopy) -> Iterator[str]:
         """An object is converted to the target's policy, also within a bucket whose setting has changed since."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlencode
 
@@ -10,9 +10,9 @@ from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.buckets.shared_content import share_content
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.files.upload import store_content
 from p2pfs.s3_formats.website_config import REDIRECT_LOCATION
 
 NEEDS_CUSTOMER_KEY = "is encrypted with SSE-C; copy it through S3 with its key"
@@ -40,13 +40,25 @@ class ObjectCopy(NamedTuple):
         headers = {name: it for name, it in kept.items() if it}
         node.checks.authorize("PutObject", self.to_bucket, self.to_key, headers=headers)
 
-    def build(self, node: CallerNode, backend: Backend) -> Object:
+    def put(self, node: CallerNode, backend: Backend, check: Callable[[Object | None], None]) -> Object:
+        """Commit the copy with `Backend.put`."""
+        with backend.open_upload(self.to_bucket) as upload:
+            return backend.committing(upload).put(self.to_bucket, self._build(node, backend, upload), check)
+
+    def replace(self, node: CallerNode, backend: Backend, old: Object) -> Object:
+        """Commit the copy with `Backend.replace`."""
+        with backend.open_upload(self.to_bucket) as upload:
+            new = self._build(node, backend, upload)
+            return backend.committing(upload).replace(self.bucket, old, self.to_bucket, new)
+
+    def _build(self, node: CallerNode, backend: Backend, upload: ObjectUpload) -> Object:
         """Return the version to commit. Content is copied only to encrypt it."""
         old, target = self.source, backend.cached_bucket(self.to_bucket)
         new = old.as_copy(lock={}, acl=self.acl).replace(key=self.to_key, at=node.ledger.stamp_ms())
         if target.requires_encryption and not old.encryption:
             whole = new.replace(parts=[], part_sums=[], sums={} if old.parts else old.sums)
-            return store_content(node, backend, target.name, lambda _: (it for it in node.read(old.cid)), whole)
+            stored = upload.write(lambda _: (it for it in node.read(old.cid)), whole, sse.new_key(node, target, {}))
+            return stored.replace(at=node.ledger.stamp_ms())
         if encryption.is_managed(old.encryption):
             # Also under the same master key: a rotation that is running may already have passed the new row.
             settings = sse.requested_settings(self._kept_encryption(backend), target.encryption)

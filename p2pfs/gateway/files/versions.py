@@ -157,7 +157,7 @@ def _recover_object(node: CallerNode, backend: Backend, row: FileRow, is_copy: b
         if not node.checks.may_overwrite(bucket, key):
             backend = backend.without_overwrites()
         view = backend.copying(bucket, copy.source, row.version or "")
-        view.put(bucket, copy.build(node, backend), lambda _: _check_harmless(backend, row))
+        copy.put(node, view, lambda _: _check_harmless(backend, row))
         return
     for marker in _markers(backend, bucket, key):
         backend.delete_version(bucket, key, marker.version_id)

@@ -21,13 +21,19 @@ from p2pfs.node.handlers.admin import (
     mirrors,
     status,
 )
-from p2pfs.node.handlers.buckets import apply, ledger_rows, manage_buckets, read_objects, snapshot, write_objects
+from p2pfs.node.handlers.buckets import (
+    apply,
+    ledger_rows,
+    manage_buckets,
+    read_objects,
+    snapshot,
+    upload_object,
+    write_objects,
+)
 from p2pfs.node.handlers.content import (
     change_redundancy,
-    compose,
     import_car,
     mirror_feed,
-    notes,
     read,
     stat_and_list,
     store,
@@ -93,7 +99,7 @@ HANDLERS: dict[str, Handler] = {
     "POURPLAIN": read.send_plain_directly,
     "OBJECTKEY": read.object_key,
     "STATOBJECT": stat_and_list.stat_object,
-    "NOTES": notes.notes,
+    "NOTES": stat_and_list.notes,
     "RESOLVE": stat_and_list.resolve_ref,
     "BLOCK": read.block,
     "IMPORT": import_car.import_car,
@@ -127,10 +133,10 @@ HANDLERS: dict[str, Handler] = {
     "SHARED": share_links.shared,
     "ROWS": ledger_rows.rows,
     "CHANGE": ledger_rows.change,
+    "UPLOAD": upload_object.upload_object,
     "WRITE": write_objects.write,
     "OBJECTS": read_objects.objects,
     "LEAVES": read_objects.leaves,
-    "COMPOSE": compose.compose,
     "OBJECT": write_objects.put_object,
     "OBJECTWITHKEY": write_objects.put_encrypted_object,
     "PRIVATEOBJECT": write_objects.put_private_object,

@@ -19,7 +19,7 @@ from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.swim.membership import Membership
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.stripes import components
-from p2pfs.node.stripes.batch_ingest import BatchIngest
+from p2pfs.node.stripes.batch_ingest import CutBatch
 from p2pfs.node.stripes.map_loader import MapLoader
 from p2pfs.store.disks.mounted_disk import Disk
 from tests.sim.nodes.blocks import delete
@@ -43,7 +43,7 @@ from tests.sim.nodes.clusters import (
     stripes_of,
     survival,
 )
-from tests.sim.nodes.uploads import put_in_parts
+from tests.sim.nodes.uploads import put_in_parts, write_without_row
 
 KIB = 1024
 LAYOUTS = pytest.mark.parametrize(("disks", "code"), [([4], "3+1"), ([0, 0, 0], "2+1")])
@@ -179,7 +179,7 @@ def test_every_node_reads_a_leaf_at_once_whether_it_was_sent_the_map_or_not(fold
     def upload(content):
         """Store it without a record, which would lead to its map."""
         with a.client(), NodeClient(str(a.control)) as client:
-            return client.uploads.store_object(lambda _: (it for it in [content]), "bkt").cid
+            return write_without_row(client, content)
 
     a, b, _, d = cluster = start(folder, [0, 0, 0, 0], cluster__parity="2+1")
     cluster.create_bucket("bkt")
@@ -406,9 +406,9 @@ def put_together(machine, contents):
         sizes.append(len(batch))
         return add(ingest, batch)
 
-    sizes, add = [], BatchIngest.add_objects
+    sizes, add = [], CutBatch.add_contents
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(BatchIngest, "add_objects", counted)
+        patch.setattr(CutBatch, "add_contents", counted)
         running = [gevent.spawn(machine.s3, "PUT", f"/bkt/{key}", it) for key, it in enumerate(contents)]
         return [it.get().status for it in running], max(sizes)
 

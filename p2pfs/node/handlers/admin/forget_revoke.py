@@ -15,11 +15,11 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.swim.revocation import ID, MAX_IDS
 from p2pfs.net.server import Session
-from p2pfs.node.content.replicate_and_pin import BATCH_SIZE, find_incomplete
 from p2pfs.node.handlers.requests import find_member
 from p2pfs.node.meta.gc_roots import ORIGIN
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import cluster_health
+from p2pfs.node.stripes.find_blocks import BATCH_SIZE, find_incomplete
 from p2pfs.node.transfer.progress import Work, report_progress
 from p2pfs.store.disks.registry import DRAINED
 
@@ -118,6 +118,6 @@ def _unreadable(services: Services, work: Work) -> Iterator[Pin]:
     for page in services.gc_roots.live(BATCH_SIZE):
         roots = list(dict.fromkeys(pin.cid for pin in page))
         if services.audit.live_set.is_indexed:  # to look for each file of a large store would take days
-            roots = list(find_incomplete(services, roots, work.check, "index"))
-        incomplete = find_incomplete(services, roots, work.check)
+            roots = list(find_incomplete(services.stripes, roots, work.check, "index"))
+        incomplete = find_incomplete(services.stripes, roots, work.check)
         yield from (pin for pin in page if pin.cid in incomplete)

@@ -24,10 +24,11 @@ from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.meta.tree_size import content_size
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.source.notes import SourceNotes
 from p2pfs.net.server import Session
-from p2pfs.node.content.ingest_setup import creation_time, new_ingest, run_ingest
-from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
+from p2pfs.node.content.pin_upload import commit_pins, creation_time
+from p2pfs.node.content.store_records import ingest_progress
 from p2pfs.node.handlers.requests import effective_rights, read_options
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.pins.retention import with_notes
@@ -68,17 +69,17 @@ def _rename(services: Services, session: Session, options: dict[str, Any]) -> Pi
     if options.get("dry_run"):
         _versions_to_rename(services, name, to)
         return current._replace(name=to)
-    ingest = new_ingest(services, {"replicas": current.replicas})
+    upload = services.uploads.open_upload(Redundancy.of_replicas(current.replicas))
     first, second = sorted((name, to))  # opposite renames must not wait for each other
     with (
-        run_ingest(session, ingest), _exclusive(services, ingest, first), _exclusive(services, ingest, second),
-        services.replicator.uncommitted.borrowing(),
+        ingest_progress(session, ingest := upload.ingest), upload, _exclusive(services, ingest, first),
+        _exclusive(services, ingest, second), services.replicator.uncommitted.borrowing(),
     ):
         versions = _versions_to_rename(services, name, to)
         renamed = [it._replace(name=to, origin=services.cluster.id) for it in reversed(versions)]
         for start in range(0, len(renamed), pin_versions.PAGE):
             page = renamed[start : start + pin_versions.PAGE]
-            publish_pins(services, ingest, page, effective_rights(session, options))
+            commit_pins(services, upload, page, effective_rights(session, options))
         if list(pin_versions.live(catalog, name)) != versions or not _is_free(services, to, versions):
             raise errors.Refused(f"{name!r} or {to!r} was changed in the meantime; both names stay, see their versions")
         pin_versions.remove_versions(catalog, versions, services.cluster.id)
@@ -114,16 +115,16 @@ def _add_version(services: Services, session: Session, options: dict[str, Any]) 
     old = Protection.of(_base(services, options))
     if old.map is not None:
         services.stripes.preload(old.map)
-    ingest = new_ingest(services, {}, old.policy)
-    with run_ingest(session, ingest), _exclusive(services, ingest, options["name"]):
+    upload = services.uploads.open_upload(old.policy)
+    with ingest_progress(session, ingest := upload.ingest), upload, _exclusive(services, ingest, options["name"]):
         pin = base = _base(services, options)
         if "changes" in options:
             changes = [_parse_change(services, it) for it in options["changes"]]
             root = _edited(services, ingest, base.cid, changes)
             size = content_size(services.fetcher.branch, root)
             pin = with_notes(services, base._replace(cid=root, size=size, sha256=None), _edited_notes(base, changes))
-        blocks = ensure_replicated(services, ingest, pin.cid)
-        renew_leases(services, ingest)
+        blocks = upload.include(pin.cid)
+        upload.finish()
         if _base(services, options).cid != base.cid:
             raise errors.Refused(f"{pin.name!r} got another version in the meantime; try again")
         if catalog.run(catalog.catalog.find_name, pin.name):  # a removed name comes back with its date
@@ -131,8 +132,10 @@ def _add_version(services: Services, session: Session, options: dict[str, Any]) 
         pin = Protection(old.policy.replicas).apply(pin)._replace(
             blocks=blocks, removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires
         )
-        publish_pins(services, ingest, [pin], effective_rights(session, options))
+        commit_pins(services, upload, [pin], effective_rights(session, options))
         if "changes" in options:
+            for added in (entry for _, entry in changes if entry is not None):
+                services.replicator.uncommitted.end_sequel(added.cid)
             _check_no_other_change(services, base, pin)
     return pin
 

@@ -17,8 +17,8 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
-from p2pfs.node.content.ingest_setup import ingest_progress, new_ingest, open_ingest, run_ingest
-from p2pfs.node.content.replicate_and_pin import ensure_replicated, publish_pins, renew_leases
+from p2pfs.node.content.pin_upload import commit_pins
+from p2pfs.node.content.store_records import ingest_progress
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.pins.find_version import find_to_restore
@@ -129,12 +129,11 @@ def restore(services: Services, session: Session, line: Line) -> None:
     """RESTORE: pin again the newest removed version of a name, or every removed pin of a CID."""
     with contextlib.ExitStack() as until_pinned:
         records = _with_stripes(services, session, find_to_restore(services, line.args[0]), until_pinned)
-        ingest = new_ingest(services, {"replicas": max(pin.replicas for pin in records)})
-        with run_ingest(session, ingest):
+        upload = services.uploads.open_upload(Redundancy.of_replicas(max(pin.replicas for pin in records)))
+        with ingest_progress(session, upload.ingest), upload:
             for root in {pin.cid for pin in records if pin.coding is None}:
-                ensure_replicated(services, ingest, root)
-            renew_leases(services, ingest)
-            publish_pins(services, ingest, [
+                upload.include(root)
+            commit_pins(services, upload, [
                 pin._replace(removed=False, origin=services.cluster.id, expires=None if pin.removed else pin.expires)
                 for pin in pin_versions.in_original_order(services.replicated_catalog, records)
             ], session.peer.rights)
@@ -155,12 +154,10 @@ def _with_stripes(
         if old.map is not None:
             services.stripes.preload(old.map)
         if old.policy.is_coded and (pin.cid, old.policy) not in coded:
-            ingest = new_ingest(services, {}, old.policy)
-            with ingest_progress(session, ingest):
-                until_pinned.enter_context(open_ingest(ingest))
-                ensure_replicated(services, ingest, pin.cid)
-                renew_leases(services, ingest)
-                ingest.commit()
-            coded[pin.cid, old.policy] = Protection(old.policy.replicas, ingest.coding)
+            upload = until_pinned.enter_context(services.uploads.open_upload(old.policy))
+            with ingest_progress(session, upload.ingest):
+                upload.include(pin.cid)
+                until_pinned.enter_context(upload.committing())
+            coded[pin.cid, old.policy] = Protection(old.policy.replicas, upload.coding)
         restored.append(coded.get((pin.cid, old.policy), Protection(pin.replicas)).apply(pin))
     return restored
