@@ -91,7 +91,8 @@ ORDER = {
     "core": "ipld placement problems audit_counts < source < redundancy < meta swim stripes "
     "< repair < buckets < raft auth master_keys < protocol < ledger_merge status < mirror",
     "store": "age_clock datadir layout < migrate < index < packs < blocks meta < disks < metadata_copy",
-    "node": "worker gateway_child auto_https < members < transfer < reading stripes meta < mark scrub upload < keys repair "
+    "node": "worker gateway_child auto_https < members < transfer < reading stripes meta < mark scrub upload "
+    "< keys repair "
     "< buckets disks gateway_process "
     "< certificate_watcher services < content < pins < recovery < mirror < status < alerts conversion < handlers "
     "< node",

@@ -47,7 +47,7 @@ from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http import streaming
 from p2pfs.gateway.http import threads as gateway_threads
 from p2pfs.net import bulk_tls, certificates, listen, socket_sink, timeouts, tls
-from p2pfs.node.disks.hardware_watch import HardwareWatch
+from p2pfs.node.disks.reports import HardwareWatch
 from p2pfs.node.handlers.admin import disks, status
 from p2pfs.node.handlers.pins import edit_pins
 from p2pfs.node.meta import cluster_clock

@@ -22,7 +22,7 @@ from p2pfs import errors
 from p2pfs.node.mark import walk
 from p2pfs.node.repair import checkpoint, live_set, stripe_audit
 from p2pfs.store.blocks import disk_store
-from p2pfs.store.disks import pack_walk
+from p2pfs.store.disks import rebalance
 from p2pfs.store.packs import appender, pack_format
 
 log = logging.getLogger("sim")
@@ -58,7 +58,7 @@ class Scenario:
         packs = random.Random(f"{seed} packs")
         appender.PACK_BYTES = packs.choice([2000, 100_000, appender.PACK_BYTES])
         pack_format.WINDOW_RECORDS = packs.choice([2, pack_format.WINDOW_RECORDS])
-        pack_walk.MIN_MOVES = packs.choice([1, pack_walk.MIN_MOVES])
+        rebalance.MIN_MOVES = packs.choice([1, rebalance.MIN_MOVES])
         cluster.has_packs, self._upgrade_s = packs.random() < 0.75, packs.uniform(0, 1.5 * self._theme.seconds)
         log.info("=== %s: %s; %s", self._theme.name, layout, " ".join(actions))
 

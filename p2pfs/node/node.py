@@ -25,11 +25,9 @@ from p2pfs.node.buckets.lifecycle_worker import LifecycleWorker
 from p2pfs.node.buckets.notifier import Notifier, prepare_senders
 from p2pfs.node.certificate_watcher import CertificateWatcher
 from p2pfs.node.conversion.worker import ConversionWorker
-from p2pfs.node.disks.block_counter import BlockCounter
-from p2pfs.node.disks.disk_manager import DiskManager, use_disks
-from p2pfs.node.disks.disk_monitor import DiskMonitor, node_weight
+from p2pfs.node.disks.disk_manager import DiskManager, open_disks, use_disks
+from p2pfs.node.disks.disk_monitor import BlockCounter, DiskMonitor, node_weight
 from p2pfs.node.disks.metadata_copy_worker import MetadataCopyWorker
-from p2pfs.node.disks.open_disks import open_disks
 from p2pfs.node.disks.pack_worker import PackWorker
 from p2pfs.node.gateway_process import GatewaySupervisor, spool_limits
 from p2pfs.node.handlers import verb_table
@@ -256,9 +254,8 @@ class Node:
         replicator = Replicator(
             local, cluster, self._data_dir / TEMP, Uncommitted(lambda: ledger.raft_node.writes_since)
         )
-        stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir)
+        stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir, ledger.raft_node.format_upgraded)
         cluster.membership.report_cuts(allows=self._disks.registry.has_packs)
-        stripes.here.on_upgrade = ledger.raft_node.format_upgraded
         stripes.loader.reads.find_pins = lambda root: replicated_catalog.run(catalog.find_cid, root)
         audit = Audit(stripes, replicator, anti_entropy, gc_roots, lambda: self.config)
         self._parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)

@@ -154,7 +154,7 @@ class ScriptedCluster:
         for name in (TEMP, INDEX):
             (folder / name).mkdir(exist_ok=True)
         disks = DiskSet(str(folder), self.local.store, "me")
-        return StripeStore(self.local, disks, self.cluster, self.fetcher, folder)
+        return StripeStore(self.local, disks, self.cluster, self.fetcher, folder, lambda: None)
 
     def intake(self, ingest: Any = None) -> Intake:
         return Intake(self.paced, self.spool, ingest)

@@ -1,4 +1,4 @@
-"""Checks the disks of a node, and after any change moves its replicas to the disks on which they belong."""
+"""Opens and checks the disks of a node, and after any change moves its replicas to the disks on which they belong."""
 
 from __future__ import annotations
 
@@ -29,12 +29,15 @@ from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.blocks_in_flight import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker
+from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.live_index import LiveIndexLost
+from p2pfs.store.datadir import WITH_DISKS
 from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.store.disks.disk_set import Copies, DiskSet
-from p2pfs.store.disks.pack_walk import PackWalk, is_worth_walking, repairs
-from p2pfs.store.disks.rebalance import Among, Move, Rebalancer, ShardPlan
+from p2pfs.store.disks.multi_store import MultiDiskStore
+from p2pfs.store.disks.rebalance import Among, Move, PackWalk, Rebalancer, ShardPlan, is_worth_walking, repairs
 from p2pfs.store.index.stripe_index import StripeIndexLost
+from p2pfs.store.meta.ledger_recovery import keeping_vote
 
 log = logging.getLogger(__name__)
 
@@ -54,6 +57,18 @@ WALK_SHARDS = 4 * SHARDS
 _ExtraCopies = Counter[tuple[int, tuple[str, ...]]]
 """How many copies of a block this node keeps beyond the first, by its parity's M+1, or 0 without parity, and by rank.
 """
+
+
+def open_disks(config: Config, node_id: str) -> tuple[LocalStore, DiskSet]:
+    """Open `data_dir`, which the caller has locked, and the disks that the configuration lists."""
+    data_dir, storage = config.node.data_dir, config.storage
+    is_direct = storage.page_cache == "reread"
+    store = DiskStore(data_dir, storage.max_size or None, storage.reserve_free, is_direct=is_direct)
+    disks = DiskSet(str(data_dir), store, node_id, is_direct)
+    local = LocalStore(MultiDiskStore(disks), config.node.disk_threads)
+    with keeping_vote(data_dir / "ledger.sqlite", node_id, WITH_DISKS if storage.disks else 0):
+        use_disks(local, disks, config)
+    return local, disks
 
 
 class DiskNeeds:

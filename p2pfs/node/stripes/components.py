@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from p2pfs import errors
@@ -37,9 +37,12 @@ MAX_HELD_BYTES = 64 * 1024 * 1024
 class StripeStore:
     """One node's access to the stripes of the cluster. Creating it makes `fetcher` read and rebuild their blocks."""
 
-    def __init__(self, local: LocalStore, disks: DiskSet, cluster: Cluster, fetcher: Fetcher, data_dir: Path) -> None:
+    def __init__(
+        self, local: LocalStore, disks: DiskSet, cluster: Cluster, fetcher: Fetcher, data_dir: Path,
+        on_upgrade: Callable[[], None],
+    ) -> None:
         self.fetcher = fetcher
-        self.here = LocalStripes(local, disks, data_dir)
+        self.here = LocalStripes(local, disks, data_dir, on_upgrade)
         self.exchange = StripeExchange(self.here, cluster)
         self.loader = MapLoader(self.here, fetcher)
         self.reader = fetcher.stripes = StripeReader(self.exchange, self.loader)

@@ -27,7 +27,8 @@ SPARE_BUFFERS = 32
 class LocalStripes:
     """This node's blocks of stripes, and its index of all stripes."""
 
-    def __init__(self, local: LocalStore, disks: DiskSet, data_dir: Path) -> None:
+    def __init__(self, local: LocalStore, disks: DiskSet, data_dir: Path, on_upgrade: Callable[[], None]) -> None:
+        """`on_upgrade` is called after the data directory's format has changed."""
         self.local = local
         self.disks = disks
         self.on_disks = StripeDisks(disks)
@@ -43,8 +44,7 @@ class LocalStripes:
         """The stripes that this node has computed from their leaves."""
         self.buffers = SpareBuffers(SPARE_BUFFERS, is_huge=False)
         """For pieces, which fill only a part."""
-        self.on_upgrade: Callable[[], None] = lambda: None
-        """Called after the data directory's format has changed."""
+        self._on_upgrade = on_upgrade
         self._has_stripes = False
         self.received = DirtyBlocks()
         """The blocks that `put_many` has stored. The audit of stripes takes them."""
@@ -99,7 +99,7 @@ class LocalStripes:
 
     def _record(self, feature: int) -> None:
         self.local.run(upgrade_format, self._data_dir, feature)
-        self.on_upgrade()
+        self._on_upgrade()
 
     def is_indexed(self, block: Multihash) -> bool:
         """Return whether a block index lists the block. It blocks, but normally without access to the block disks."""

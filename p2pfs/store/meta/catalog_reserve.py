@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from p2pfs.store.reserve import Reserve
-from p2pfs.store.sqlite_shrink import shrink
+from p2pfs.store.sqlite_transaction import shrink
 
 T = TypeVar("T")
 RESERVE_PAGES = 128

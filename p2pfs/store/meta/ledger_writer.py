@@ -26,8 +26,7 @@ from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedCo
 from p2pfs.store.meta.ledger_reserve import WAL_BYTES
 from p2pfs.store.meta.ledger_rules import Batch, Rules, Summary
 from p2pfs.store.meta.ledger_schema import KEY_COLUMNS, with_checksum
-from p2pfs.store.sqlite_shrink import shrink
-from p2pfs.store.sqlite_transaction import transaction
+from p2pfs.store.sqlite_transaction import shrink, transaction
 
 T = TypeVar("T")
 

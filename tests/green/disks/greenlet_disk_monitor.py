@@ -12,8 +12,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.node.disks import disk_monitor
-from p2pfs.node.disks.block_counter import RECOUNT_RETRY_S, BlockCounter
-from p2pfs.node.disks.disk_monitor import DiskMonitor
+from p2pfs.node.disks.disk_monitor import RECOUNT_RETRY_S, BlockCounter, DiskMonitor
 from tests.contract.memory_store import MemoryStore
 from tests.green.world import ScriptedCluster
 

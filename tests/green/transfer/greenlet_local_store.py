@@ -13,7 +13,7 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.protocol import wire
-from p2pfs.node.disks.block_counter import BlockCounter
+from p2pfs.node.disks.disk_monitor import BlockCounter
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks.disk_set import DiskSet

@@ -16,7 +16,7 @@ from p2pfs.node.disks.block_mover import BlockMover
 from p2pfs.node.disks.disk_manager import DiskManager
 from p2pfs.store import dirty_blocks
 from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.disks import pack_walk, rebalance
+from p2pfs.store.disks import rebalance
 from p2pfs.store.disks.rebalance import Rebalancer
 from tests.sim.nodes.clusters import start, store, store_files, verdict
 
@@ -35,8 +35,8 @@ def replace_disk_until_the_removals(folder, missed_blocks=0, large_files=0):
         store(a, os.urandom(100_000), f"large{number}")
     cluster.settle()
     bay, drive = next(iter(a.bays.items()))
-    missed, real_step, allowed = sorted(drive.blocks)[:missed_blocks], pack_walk.PackWalk.step, BlockMover.allowed
-    pack_walk.MIN_MOVES, pack_walk.PackWalk.step, DiskManager._shards_per_job = 1, step, lambda _: 64
+    missed, real_step, allowed = sorted(drive.blocks)[:missed_blocks], rebalance.PackWalk.step, BlockMover.allowed
+    rebalance.MIN_MOVES, rebalance.PackWalk.step, DiskManager._shards_per_job = 1, step, lambda _: 64
     BlockMover.allowed = lambda *args: [it for it in allowed(*args) if it.block not in missed]
     with Gate(DiskManager, "_rebalance_some"):  # or the other disks would get the copies
         cluster.remove_drive(a, drive)
@@ -102,7 +102,7 @@ def test_large_blocks_do_not_wait_for_the_removals(folder):
 
 
 def slow_down_the_pass():
-    plans, pack_walk.MIN_MOVES, DiskManager._shards_per_job = Rebalancer.plans, 10**6, lambda _: 64
+    plans, rebalance.MIN_MOVES, DiskManager._shards_per_job = Rebalancer.plans, 10**6, lambda _: 64
     Rebalancer.plans = lambda *args: threads.block(0.3) or plans(*args)
 
 

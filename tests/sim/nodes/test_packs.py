@@ -13,7 +13,7 @@ import pytest
 
 from devtools.sim.cluster import Cluster, until
 from devtools.sim.drives import DRIVES
-from p2pfs.store.disks import pack_walk
+from p2pfs.store.disks import rebalance
 from p2pfs.store.packs import pack_format
 from p2pfs.store.packs.compaction import Compaction
 from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop, store_files
@@ -96,7 +96,7 @@ def test_the_only_copies_are_readable_at_once_without_the_index(folder, disks):
 
 
 def test_a_drain_goes_through_the_packs_in_order(folder):
-    pack_walk.MIN_MOVES, pack_walk.WINDOWS_PER_STEP, pack_format.WINDOW_RECORDS = 1, 1, 10
+    rebalance.MIN_MOVES, rebalance.WINDOWS_PER_STEP, pack_format.WINDOW_RECORDS = 1, 1, 10
     (a,) = cluster = start(folder, [3])
     files = store_files(a, folder, "files", 120)
     cluster.settle()
@@ -140,7 +140,7 @@ def test_a_repair_does_not_wait_for_the_removals_of_a_drain(folder):
         if not is_added:
             fewest.append(min(sum(it in drive.blocks for drive in left) for it in blocks))
 
-    pack_walk.MIN_MOVES = 1
+    rebalance.MIN_MOVES = 1
     (a,) = cluster = start(folder, [4])
     store_files(a, folder, "files", 120)
     cluster.settle()

@@ -90,7 +90,7 @@ class Machine:
         cluster = Cluster(Membership(Member("me", "me", ()), SwimTiming(), random.Random(0)), None, 600.0)
         cluster.changed()
         local = SimpleNamespace(run=lambda call, *args: call(*args), store=self.store)
-        here, replicas = LocalStripes(local, self.disks, self.data_dir), self.disks.copies(0).target
+        here, replicas = LocalStripes(local, self.disks, self.data_dir, bool), self.disks.copies(0).target
         stripe = Stripe(Redundancy(8, 1), tuple(stripe_blocks), (1,) * (len(stripe_blocks) - 1))
         here.index = SimpleNamespace(resets=0, containing=lambda _: [SimpleNamespace(stripe=stripe, is_live=True)])
         live = LiveBlock(b"", 0, 1, False, parity=1) if stripe_blocks else LiveBlock(b"", replicas, 1, False)

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2pfs.node.disks.hardware_watch import HardwareWatch
+from p2pfs.node.disks.reports import HardwareWatch
 from p2pfs.store.disks import drives
 from p2pfs.store.disks.failing_disks import FailingDisks
 from p2pfs.store.disks.hardware import FILE, Hardware, HardwareTable
