@@ -9,9 +9,8 @@ from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.mirror.omissions import Omissions
 from p2pfs.core.mirror.source_rows import checked
-from p2pfs.node.mirror.s3.bucket_settings import read_bucket
+from p2pfs.node.mirror.s3.bucket_settings import BucketFacts, MinioAccount, read_bucket
 from p2pfs.node.mirror.s3.listing import Keys, list_keys
-from p2pfs.node.mirror.s3.minio_account import BucketFacts, MinioAccount
 from p2pfs.node.mirror.s3.server import Server
 from p2pfs.s3_formats.access import policies
 

@@ -53,7 +53,7 @@ from p2pfs.node.handlers.admin.ledger import ConflictsRequest
 from p2pfs.node.handlers.requests import OPTIONS
 from p2pfs.node.members.handshake import parse_hello
 from p2pfs.node.meta.replicated_catalog import PinResponse
-from p2pfs.node.mirror.s3.minio_account import parse_account
+from p2pfs.node.mirror.s3.bucket_settings import parse_account
 from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.status.health import NodeHealth
 from p2pfs.s3_formats.error_codes import S3Error

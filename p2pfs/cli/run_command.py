@@ -51,7 +51,7 @@ COMMANDS = {
     "export": "commands.download:export_car",
     "snapshot": "commands.buckets:snapshot",
     "apply": "commands.buckets:apply",
-    "diff": "commands.diff:diff",
+    "diff": "commands.download:diff",
     "peers": "commands.status:peers",
     "status": "commands.status:status",
     "doctor": "commands.doctor:doctor",

@@ -66,8 +66,7 @@ from p2pfs.node.scrub.scrub import Scrub
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import DRAINING, await_drained
 from p2pfs.node.status.health_monitor import HealthMonitor
-from p2pfs.node.status.history_recorder import HistoryRecorder
-from p2pfs.node.status.usage import CapacityRecorder
+from p2pfs.node.status.usage import CapacityRecorder, HistoryRecorder
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.block_leases import Uncommitted
 from p2pfs.node.transfer.blocks_in_flight import busy_disks, choose_page_size, scale_pools

@@ -1,12 +1,15 @@
-"""Parses and writes the XML of a bucket's CORS rules."""
+"""Reads and writes the CORS rules of a bucket, as XML and as JSON."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import json
+from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict
 from xml.etree.ElementTree import Element
 
+from p2pfs import errors
 from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.s3api_json import parse_json, to_xml
 from p2pfs.s3_formats.xml_documents import number_at, read, value_at
 
 METHODS = frozenset(("GET", "PUT", "HEAD", "POST", "DELETE"))
@@ -59,3 +62,19 @@ def rule_elements(rule: Rule) -> list[tuple[str, Any]]:
     """Return the content of a CORSRule."""
     lists = [(element, value) for name, element in LIST_FIELDS.items() for value in rule[name]]
     return [("ID", rule["id"] or None), *lists, ("MaxAgeSeconds", rule["max_age_s"] or None)]
+
+
+def parse(text: str | bytes) -> list[CorsRule]:
+    """Return the rules to store. Raises UsageError."""
+    try:
+        return read_rules(to_xml("CORSConfiguration", parse_json(text)))
+    except S3Error as error:  # S3 answers a misspelled field with 501
+        raise errors.UsageError(error.message) from None
+
+
+def to_text(rules: Sequence[Rule]) -> str:
+    """Return stored rules as JSON, or an empty text if there are none."""
+    lists = {field: f"{name}s" for field, name in LIST_FIELDS.items()}
+    names = {"id": "ID", **lists, "max_age_s": "MaxAgeSeconds"}
+    listed = [{name: rule[field] for field, name in names.items() if rule[field]} for rule in rules]
+    return json.dumps({"CORSRules": listed}, indent=2, ensure_ascii=False) if rules else ""

@@ -9,7 +9,7 @@ import contextlib
 import os
 import shlex
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors, linux
@@ -17,8 +17,8 @@ from p2pfs.client.client import Client
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
 from p2pfs.config import ALL_OPTIONS, Config, is_loopback, load, split_address, value_types
 from p2pfs.core.auth import https_trust
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.status.redundancy_choices import Choice, choices
+from p2pfs.core.redundancy import MAX_DATA, Redundancy
+from p2pfs.core.status.capacity import DiskSpace, Layout, NodeSpace, usable_bytes
 from p2pfs.net.listen import listen_tcp
 from p2pfs.node.members.identity import check_disks_unused
 from p2pfs.setup import new_disks, s3_quickstart, system_service
@@ -59,6 +59,9 @@ This processor has no SHA instructions. With `-o storage.hash=blake3`, uploads t
 CIDs than IPFS tools give them.
 """
 _CHOSEN = ("storage.disks", "cluster.parity", "cluster.replicas", "node.control")
+MAX_LOSSES = 2
+DISKS_WITH_SPARE = 7
+"""From this many disks, the room to repair a lost one without an operator costs little."""
 
 
 class _Request(NamedTuple):
@@ -235,3 +238,37 @@ Next, as root (`p2pfs-cli manual start` has the details):
        p2pfs-cli recovery-kit --passphrase node.kit
   3. For backups with restic, make a key that cannot destroy them:
        p2pfs-cli s3 mb backups && p2pfs-cli s3 key new --role=restic --bucket=backups"""
+
+
+# --- redundancy choices --------------------------------------------------------------------------------
+# The redundancy policies that suit the disks of a single machine, and the one to propose.
+
+class Choice(NamedTuple):
+    """A policy, and what it gives on these disks."""
+
+    policy: Redundancy
+    usable_bytes: int
+    has_spare: bool
+    """Whether the other disks can take over the blocks of a lost one."""
+
+    @classmethod
+    def of(cls, policy: Redundancy, disks: Sequence[DiskSpace]) -> Choice:
+        """Estimate as `df` does."""
+        size = usable_bytes([NodeSpace(1, tuple(disks))], Layout(policy, policy.width))
+        return cls(policy, size, policy.parity > 0 and policy.width < len(disks))
+
+
+def choices(disks: Sequence[DiskSpace]) -> list[Choice]:
+    """Return the proposal, then the roomiest policy for each other number of losses, with and without a spare disk."""
+    count = len(disks)
+    best: dict[tuple[int, bool], Choice] = {}
+    for losses in range(min(1, count - 1), MAX_LOSSES + 1):
+        for data in range(1, min(MAX_DATA, count - losses) + 1):
+            it = Choice.of(Redundancy(data, losses), disks)
+            if it.usable_bytes > best.setdefault((losses, it.has_spare), it).usable_bytes:
+                best[losses, it.has_spare] = it
+    proposal = max(
+        (it for it in best.values() if it.policy.parity == min(MAX_LOSSES, count // 2)),
+        key=lambda it: (it.has_spare and count >= DISKS_WITH_SPARE, it.usable_bytes),
+    )
+    return sorted(best.values(), key=lambda it: (it != proposal, -it.usable_bytes))

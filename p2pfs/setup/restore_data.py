@@ -15,7 +15,7 @@ from p2pfs.config import Config
 from p2pfs.core.ledger_merge import KEY_KINDS
 from p2pfs.core.master_keys.registry import VERSION_KIND, Registry
 from p2pfs.core.meta.ledger import Row
-from p2pfs.core.status.foreign_disks import Owner
+from p2pfs.core.status.disk_health import Owner
 from p2pfs.net import certificates
 from p2pfs.node.keys.recovery_keys import opening_keys
 from p2pfs.node.members.identity import KEY_FILE

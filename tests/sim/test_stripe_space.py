@@ -15,9 +15,9 @@ from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.import_profile import MIB, Profile
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.stripes.grouping import Grouping
 from p2pfs.core.stripes.placement import place
 from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.node.stripes.leaf_planner import Grouping
 from p2pfs.node.stripes.reuse import StripeReuse
 from tests.unit.core.stripes.layouts import LAYOUTS, topology_of
 

@@ -7,9 +7,11 @@ import shlex
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from p2pfs.core.advice import Advice, run
+from p2pfs.core.advice import MAX_ARGUMENTS, Advice, run
 from p2pfs.core.disk_report import DiskReport
+from p2pfs.core.placement import copies_on_member
 from p2pfs.core.problems import Problem
+from p2pfs.core.swim.member import Member
 
 WRONG_OWNER = "owned by user "
 """How the reason of a disk begins that the node may not open. The command that corrects it follows."""
@@ -149,3 +151,70 @@ def shared_devices(devices: Mapping[str, int]) -> list[list[str]]:
     for path, device in sorted(devices.items()):
         groups[device].append(path)
     return [paths for device, paths in groups.items() if device and len(paths) > 1]
+
+
+# --- disk replicas -------------------------------------------------------------------------------------
+# Counts the replicas of a cluster that has fewer members than replicas, and so uses their disks.
+
+def replicas_on_disks(members: Iterable[Member], unresponsive: Container[str], replicas: int) -> int | None:
+    """Return the replicas that a new block can have now. Returns None if no disk adds one, so that nodes count."""
+    def answers(it: Member) -> bool:
+        return it.is_reachable and it.id not in unresponsive
+
+    def usable_disks(it: Member) -> int:
+        return max(0, max(1, it.disks) - len(it.full_disks)) if answers(it) and not it.fault else 0
+
+    # In the worst shard, the members with the fewest usable disks have the ranks that keep the most replicas.
+    ranked = sorted((it for it in members if not it.drains), key=usable_disks)
+    if len(ranked) >= replicas or not any(it.disks > 1 and answers(it) for it in ranked):
+        return None
+    disks = [it.all_disks for it in ranked]
+    return sum(min(usable_disks(it), copies_on_member(replicas, disks, rank)) for rank, it in enumerate(ranked))
+
+
+# --- foreign disks -------------------------------------------------------------------------------------
+# Turns the disks of other nodes, which this one has found in `[storage] disks`, into problems with remedies.
+
+class Owner(NamedTuple):
+    """The node that a disk belongs to."""
+
+    id: str
+    """Empty if the disk has no marker."""
+    name: str = ""
+    """Its name, if it is or was a member of this cluster."""
+
+    @property
+    def title(self) -> str:
+        """Its name in messages."""
+        return f"{self.name} ({self.id})" if self.name else f"the node {self.id}" if self.id else "an unknown node"
+
+
+def foreign_problems(node: str, owners: Mapping[str, Owner], restore_into: str) -> Iterator[Problem]:
+    """Yield a problem for each owner. `owners` is by path.
+
+    `restore_into` is where a node can be restored on this machine, or empty if this node has members or seeds.
+    """
+    for owner in sorted(set(owners.values())):
+        paths = sorted(path for path, it in owners.items() if it == owner)
+        found = f"the disk {paths[0]} of {node} belongs" if len(paths) == 1 else f"{len(paths)} disks of {node} belong"
+        if restore_into and owner.id and not owner.name:
+            command = ("p2pfs-node", "restore", f"--data={restore_into}", *paths)
+            remedy = (
+                "if this machine was reinstalled, get its files back: stop the node, and run "
+                f"`{shlex.join(command)}`, with --kit=FILE if you have its recovery kit"
+            )
+            action = "run-stopped"
+        else:
+            command, them = ("p2pfs-cli", "disk", "recover", *paths), "it" if len(paths) == 1 else "them"
+            remedy = (
+                f"`{shlex.join(command)}` there copies the blocks that the cluster lacks; when that succeeds, take "
+                f"{them} out of [storage] disks, and keep {them} until nothing is lost or at risk"
+            )
+            if owner.id and not owner.name:
+                remedy += ". Files that this cluster does not list come back only with `p2pfs-node restore`"
+            action = "run"
+        advice = [Advice(action, node, paths[0], command)] if len(command) <= MAX_ARGUMENTS else []
+        yield Problem(
+            "degraded", f"{found} to {owner.title}, and may hold the last copy of some data; {remedy}",
+            (*advice, Advice("inspect", node, paths[0])),
+        )

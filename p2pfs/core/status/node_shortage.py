@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
-from p2pfs.core.status.disk_replicas import replicas_on_disks
+from p2pfs.core.status.disk_health import replicas_on_disks
 from p2pfs.core.swim.member import Member
 
 _NEXT_ORDINAL = {1: "a second", 2: "a third", 3: "a fourth", 4: "a fifth"}

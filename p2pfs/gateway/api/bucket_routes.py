@@ -12,12 +12,12 @@ from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
 from p2pfs.gateway.api.bucket_details import BucketDetails, BucketEncryption, BucketLock, access_of, describe, revisions
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
-from p2pfs.gateway.buckets import default_encryption
+from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.files.revisions import check_revision, revision_of
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
 from p2pfs.gateway.s3.handlers.access_control import read_policy
-from p2pfs.s3_formats import bucket_losses, checks, cors_json, encryption_config, lifecycle_rules, object_lock_xml
+from p2pfs.s3_formats import bucket_losses, checks, cors_xml, encryption_config, lifecycle_rules, object_lock_xml
 from p2pfs.s3_formats.access import public_access
 from p2pfs.s3_formats.access.policies import LISTINGS
 from p2pfs.s3_formats.access.policy_conditions import Value
@@ -307,8 +307,8 @@ def _lockout(call: ApiCall, bucket: BucketInfo, policy: str) -> list[str]:
 
 @_update
 def _set_cors(call: ApiCall, bucket: BucketInfo) -> _Planned:
-    body = _new_document(call, cors_json.to_text(bucket.cors), "the CORS configuration")
-    rules = cors_json.parse(body) if body else []
+    body = _new_document(call, cors_xml.to_text(bucket.cors), "the CORS configuration")
+    rules = cors_xml.parse(body) if body else []
     return bucket_losses.of_cors(bucket, rules), {"cors": rules}
 
 
@@ -332,7 +332,7 @@ def _set_encryption(call: ApiCall) -> BucketChange:
         raise errors.UsageError("a master key can be named only for aws:kms")
     lost = bucket_losses.of_encryption(bucket, algorithm != "off")
     if not call.is_dry_run:
-        default_encryption.apply(call.ctx.node, Backend(call.ctx.node), bucket, setting)
+        sse.set_default(call.ctx.node, Backend(call.ctx.node), bucket, setting)
     return BucketChange(describe(call.ctx, _read(call)), lost, call.is_dry_run)
 
 
@@ -393,7 +393,7 @@ ROUTES = (
           "the policy", BucketDocument, admits_keys=True),
     _change("PUT", "/policy", _set_policy, "replace or remove the policy", BucketDocument, action="PutBucketPolicy"),
     Route("GET", "buckets/{bucket}/cors", Right.ADMINISTER,
-          _get_document("GetBucketCORS", lambda it: cors_json.to_text(it.cors)), "the CORS rules", BucketDocument,
+          _get_document("GetBucketCORS", lambda it: cors_xml.to_text(it.cors)), "the CORS rules", BucketDocument,
           admits_keys=True),
     _change("PUT", "/cors", _set_cors, "replace or remove the CORS rules", BucketDocument, action="PutBucketCORS"),
     _change("PUT", "/redundancy", _set_redundancy, "choose parity or replicas", RedundancySetting, ()),

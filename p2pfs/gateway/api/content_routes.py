@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections import Counter
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from werkzeug.wrappers import Response
@@ -18,6 +19,7 @@ from p2pfs.client.answers import (
     Stat,
     Version,
 )
+from p2pfs.client.parity_text import coding_text, survives_text
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.core.auth.rights import Right
 from p2pfs.core.ipld.import_profile import CHUNKERS
@@ -28,7 +30,7 @@ from p2pfs.crypt import is_link
 from p2pfs.gateway.api.route_types import ApiCall, Parameter, Route, StreamedRows
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
 from p2pfs.gateway.common.node_api.catalog import Page
-from p2pfs.gateway.common.placement_summary import PlacementSummary, summarize
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, conditional_write, expected_sha256
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Unsatisfiable, Validators, failed_precondition, single_range
 from p2pfs.gateway.http.streaming import RangeBody
@@ -50,6 +52,35 @@ UPLOAD_HEADERS = (
 
 # --- handlers -----------------------------------------------------------------------------------------
 # API handlers that upload, download, remove and restore content.
+
+
+class PlacementSummary(NamedTuple):
+    """How a REF is stored."""
+
+    totals: Explanation
+    holders: dict[str, int]
+    """The number of its blocks, including parity, on each node."""
+    policy: str | None
+    """Its erasure code in words, or null with replicas."""
+    safety: str | None
+    """What its stripes survive, in words."""
+
+
+def summarize(node: NodeClient, ref: str) -> PlacementSummary:
+    """Ask the node about every block of a REF, and count them."""
+    rows = node.explain(ref)
+    holders: Counter[str] = Counter()
+    stripes = 0
+    for row in rows:
+        holders.update(row.holders)
+        if row.stripe is not None and row.stripe.number > stripes:
+            stripes = row.stripe.number
+            for block in row.stripe.blocks:
+                holders.update({it.node for it in block.copies} if block.kind != "leaf" else ())
+    end = rows.end
+    safety = survives_text(end.survives) if end.survives else None
+    return PlacementSummary(end, dict(sorted(holders.items())), end.coding and coding_text(end.coding), safety)
+
 
 def path_ref(call: ApiCall) -> str:
     """Return the REF in the path. Raises UsageError for an encrypted link, whose key must stay with the client."""

@@ -17,23 +17,16 @@ from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, S3Address
 from p2pfs.gateway.s3.handlers import (
     access_control,
-    bucket_encryption,
     bucket_settings,
     copy_object,
     cors,
     delete_object,
     get_object,
-    lifecycle,
     list_objects,
-    list_uploads,
-    list_versions,
     multipart,
-    notifications,
-    object_attributes,
     object_lock,
     post_object,
     put_object,
-    website,
 )
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE
 from p2pfs.gateway.s3.request import S3Request
@@ -116,10 +109,10 @@ OPERATIONS = (
     Operation("DeleteBucket", "DELETE", BUCKET, "", STORE, "DeleteBucket", bucket_settings.delete),
     Operation("ListObjects", "GET", BUCKET, "", READ, "ListBucket", list_objects.objects,
               (*_LISTING, *_query("max-keys marker list-type continuation-token start-after fetch-owner"))),
-    Operation("ListObjectVersions", "GET", BUCKET, "versions", READ, "ListBucketVersions", list_versions.listing,
+    Operation("ListObjectVersions", "GET", BUCKET, "versions", READ, "ListBucketVersions", list_objects.versions,
               (*_LISTING, *_query("max-keys key-marker version-id-marker"))),
     Operation("ListMultipartUploads", "GET", BUCKET, "uploads", READ, "ListBucketMultipartUploads",
-              list_uploads.listing,
+              list_objects.uploads,
               (*_LISTING, *_query("max-uploads key-marker upload-id-marker"))),
     Operation("DeleteObjects", "POST", BUCKET, "delete", NO_RIGHTS, "", delete_object.delete_many, (*_BODY, *_BYPASS)),
     Operation("PostObject", "POST", BUCKET, "", STORE, "PutObject", post_object.post,
@@ -144,14 +137,14 @@ OPERATIONS = (
     Operation("PutObjectLockConfiguration", "PUT", BUCKET, "object-lock", ADMINISTER,
               "PutBucketObjectLockConfiguration", object_lock.configuration, _BODY),
     Operation("GetBucketNotificationConfiguration", "GET", BUCKET, "notification", READ, "GetBucketNotification",
-              notifications.configuration),
+              bucket_settings.notification_rules),
     Operation("PutBucketNotificationConfiguration", "PUT", BUCKET, "notification", ADMINISTER, "PutBucketNotification",
-              notifications.configuration, (*_BODY, notifications.SKIP_VALIDATION)),
+              bucket_settings.notification_rules, (*_BODY, bucket_settings.SKIP_VALIDATION)),
     # Any key may delete one of these that is not there, as in version 0.1. Otherwise the handler requires ADMINISTER.
     *(operation for name, subresource, action, delete_action, handler in (
-        ("BucketWebsite", "website", "BucketWebsite", "DeleteBucketWebsite", website.configuration),
+        ("BucketWebsite", "website", "BucketWebsite", "DeleteBucketWebsite", bucket_settings.website_settings),
         ("BucketEncryption", "encryption", "EncryptionConfiguration", "PutEncryptionConfiguration",
-         bucket_encryption.configuration),
+         bucket_settings.encryption),
     ) for operation in (
         Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", handler),
         Operation(f"Put{name}", "PUT", BUCKET, subresource, ADMINISTER, f"Put{action}", handler, _BODY),
@@ -162,7 +155,7 @@ OPERATIONS = (
         ("PublicAccessBlock", "publicAccessBlock", "BucketPublicAccessBlock", access_control.public_access_block),
         ("BucketOwnershipControls", "ownershipControls", "BucketOwnershipControls", access_control.ownership),
         ("BucketTagging", "tagging", "BucketTagging", bucket_settings.tagging),
-        ("BucketLifecycle", "lifecycle", "LifecycleConfiguration", lifecycle.configuration),
+        ("BucketLifecycle", "lifecycle", "LifecycleConfiguration", bucket_settings.lifecycle_rules),
         ("BucketCors", "cors", "BucketCORS", cors.configuration),
     ) for operation in (
         Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", handler),
@@ -196,7 +189,7 @@ OPERATIONS = (
     Operation("Preflight", "OPTIONS", OBJECT, "", NO_RIGHTS, "", cors.preflight),
 
     Operation("GetObjectAttributes", "GET", OBJECT, "attributes", READ, "GetObjectAttributes",
-              object_attributes.attributes,
+              get_object.attributes,
               (*_VERSION, *_CUSTOMER_KEY, *_amz("object-attributes max-parts part-number-marker"))),
     Operation("GetObjectAcl", "GET", OBJECT, "acl", READ, "GetObjectAcl", access_control.acl, _VERSION),
     Operation("PutObjectAcl", "PUT", OBJECT, "acl", STORE, "PutObjectAcl", access_control.acl,

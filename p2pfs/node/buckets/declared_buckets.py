@@ -15,7 +15,7 @@ from p2pfs.core.protocol.declarations import DOCUMENTS, NONE
 from p2pfs.s3_formats import (
     bucket_losses,
     checks,
-    cors_json,
+    cors_xml,
     encryption_config,
     lifecycle_rules,
     lifecycle_xml,
@@ -132,7 +132,7 @@ def _quota(text: str) -> Fields:
 
 
 def _cors(text: str) -> Fields:
-    return {"cors": [] if text == NONE else cors_json.parse(text)}
+    return {"cors": [] if text == NONE else cors_xml.parse(text)}
 
 
 def _lifecycle(text: str) -> Fields:

@@ -22,7 +22,7 @@ from p2pfs.core.stripes.pieces import MIN_LEAF_BYTES
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.content.redundancy_policy import require_capacity
 from p2pfs.node.services import Services
-from p2pfs.node.status.free_space import coded_layout, node_spaces
+from p2pfs.node.status.capacity import coded_layout, node_spaces
 from p2pfs.node.status.health import all_reports
 from p2pfs.node.stripes.converting_ingest import ConvertingIngest
 from p2pfs.node.stripes.find_blocks import BATCH_SIZE

@@ -25,7 +25,7 @@ from p2pfs.node.meta.ledger_bulk import retry, row_pages
 from p2pfs.node.meta.pending_records import PAGE, Record
 from p2pfs.node.pins.resolve_ref import Resolver
 from p2pfs.node.services import Services
-from p2pfs.node.status.free_space import node_spaces, replica_layout
+from p2pfs.node.status.capacity import node_spaces, replica_layout
 from p2pfs.node.status.health import all_reports, query_health
 from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.units import format_size

@@ -17,7 +17,6 @@ from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
 from p2pfs.core.redundancy import MAX_PARITY, parity_replicas
 from p2pfs.core.repair.block_decisions import CodedBlocks
-from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.disks.block_mover import CONCURRENT_MOVES, MOVES_PER_ROUND, BlockMover
 from p2pfs.node.disks.reports import DiskReports
@@ -28,6 +27,7 @@ from p2pfs.node.repair.stripe_mover import disk_copies
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.blocks_in_flight import extra_threads
 from p2pfs.node.transfer.local_store import LocalStore
+from p2pfs.node.transfer.repair_pace import Countdown
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.live_index import LiveIndexLost

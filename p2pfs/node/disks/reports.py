@@ -16,14 +16,15 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import parity_replicas
 from p2pfs.core.status.disk_health import (
     DiskCopies,
+    Owner,
     copy_problems,
     disk_problems,
     failing_problems,
+    foreign_problems,
+    replicas_on_disks,
     shared_devices,
     space_problems,
 )
-from p2pfs.core.status.disk_replicas import replicas_on_disks
-from p2pfs.core.status.foreign_disks import Owner, foreign_problems
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.transfer.local_store import LocalStore

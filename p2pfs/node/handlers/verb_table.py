@@ -30,15 +30,7 @@ from p2pfs.node.handlers.buckets import (
     upload_object,
     write_objects,
 )
-from p2pfs.node.handlers.content import (
-    change_redundancy,
-    import_car,
-    mirror_feed,
-    read,
-    stat_and_list,
-    store,
-    transfers,
-)
+from p2pfs.node.handlers.content import change_redundancy, mirror_feed, read, stat_and_list, store, transfers
 from p2pfs.node.handlers.peers import blocks, catalog, membership, raft
 from p2pfs.node.handlers.pins import browse, edit_pins, folder, list_pins, remove_and_restore
 from p2pfs.node.handlers.requests import Handler, naming_ref
@@ -102,7 +94,7 @@ HANDLERS: dict[str, Handler] = {
     "NOTES": stat_and_list.notes,
     "RESOLVE": stat_and_list.resolve_ref,
     "BLOCK": read.block,
-    "IMPORT": import_car.import_car,
+    "IMPORT": store.import_car,
     "EXPORT": read.export,
     "SCRUB": audit_scrub_gc.scrub,
     "PEERS": status.peers,

@@ -7,9 +7,9 @@ import itertools
 import random
 from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
+from typing import TypeVar
 
 from p2pfs import green
-from p2pfs.core.buckets.retry import Plan, commit_with_retries
 from p2pfs.core.meta.ledger import FULL, MAX_ROWS, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.node.meta.proposer import Proposer, check_outcome
@@ -19,6 +19,27 @@ from p2pfs.store.meta.ledger_reader import LedgerReader
 
 PAGE_ROWS = 500
 SUBMIT_BYTES = 128 * 1024
+MAX_ATTEMPTS = 8
+FIRST_PAUSE_S = 0.005
+
+Plan = TypeVar("Plan")
+
+
+def commit_with_retries(
+    read: Callable[[], Plan], commit: Callable[[Plan], bool], pause: Callable[[float], None],
+    gave_up: Callable[[], Exception],
+) -> Plan:
+    """Commit the plan that `read` makes from the current rows, and return it. Raises `gave_up()` after MAX_ATTEMPTS.
+
+    `commit` returns False if a row has changed since it was read. The first retry follows at once. Before each later
+    one, `pause` should wait for a random part of the given seconds, so that competing writers take turns.
+    """
+    for attempt in range(MAX_ATTEMPTS):
+        if attempt > 1:
+            pause(FIRST_PAUSE_S * 2 ** (attempt - 2))
+        if commit(plan := read()):
+            return plan
+    raise gave_up()
 
 
 def pages(read: Callable[[RowKey], list[Row]], after: RowKey) -> Iterator[list[Row]]:

@@ -31,7 +31,6 @@ from p2pfs.core.repair.audit_schedule import (
     WalkHistory,
 )
 from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.core.repair.pace import Countdown
 from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.node.members.own_disks import layout_of, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy
@@ -50,10 +49,9 @@ from p2pfs.node.repair.resync import Resync
 from p2pfs.node.repair.resync_queue import Amount
 from p2pfs.node.repair.stripe_audit import StripeAudit
 from p2pfs.node.stripes.components import StripeStore
-from p2pfs.node.stripes.expired_maps import ExpiredMaps
-from p2pfs.node.stripes.orphaned_maps import OrphanedMaps
+from p2pfs.node.stripes.expired_maps import ExpiredMaps, OrphanedMaps
 from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.repair_pace import RepairPace
+from p2pfs.node.transfer.repair_pace import Countdown, RepairPace
 from p2pfs.node.transfer.replicate import Replicator
 from p2pfs.node.worker import Worker
 from p2pfs.store.blocks.live_index import LiveIndexLost

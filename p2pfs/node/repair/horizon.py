@@ -12,13 +12,15 @@ import logging
 import math
 import time
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.config import Config
+from p2pfs.core.protocol import wire
 from p2pfs.core.repair.audit_schedule import RETRY_S
 from p2pfs.core.swim.member import Member
 from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
-from p2pfs.node.members.peer_writes import Writes, ask_writes
+from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.meta.anti_entropy import AntiEntropy
 from p2pfs.node.meta.gc_roots import GcRoots
 from p2pfs.node.repair.backlog import Backlog
@@ -204,3 +206,31 @@ class Horizon(Worker):
                 return False
             green.sleep(POLL_S)
         return True
+
+
+# --- peer writes ---------------------------------------------------------------------------------------
+# Asks the other members about their running writes, for the horizon.
+
+class Writes(NamedTuple):
+    """A member's answer."""
+
+    relied_s: float | None = None
+    """For how long its oldest uncommitted write has relied on its copies."""
+    places_caller: bool = False
+    """Whether its writes may still put copies on this node."""
+    borrowed_s: float | None = None
+    """For how long its oldest snapshot or rename has been running, if it has one."""
+
+
+def ask_writes(cluster: Cluster, timeout_s: float) -> dict[str, Writes | None]:
+    """Return the answer of each other member by id, or None if it gave none."""
+    def ask(peer: PeerClient) -> Writes:
+        body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=timeout_s), timeout_s)
+        fields = wire.parse_json(body, dict)
+        ages = fields.get("relied_s"), fields.get("borrowed_s")
+        if not all(it is None or (isinstance(it, int | float) and 0 <= it < 1e9) for it in ages):
+            raise errors.ProtocolError("relied_s and borrowed_s must be durations")
+        return Writes(ages[0], bool(fields.get("places_caller")), ages[1])
+
+    answers = cluster.ask_peers(ask, timeout_s).results
+    return {it.id: answers.get(it.id) for it in cluster.members() if it.id != cluster.id}

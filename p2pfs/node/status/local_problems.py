@@ -1,14 +1,23 @@
-"""Collects the faults that make the cluster unhealthy: those of the workers, and those that no worker watches."""
+"""Collects the faults that make the cluster unhealthy: those of the workers, and those that no worker watches.
+
+A drain is refused if too few would remain. But the setting may be raised later, or others may be forgotten.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
+from typing import Any
+
 from p2pfs import green
-from p2pfs.core.advice import Advice
+from p2pfs.core.advice import Advice, run
+from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.problems import Problem, limit_problems
-from p2pfs.core.status.drain_health import disk_drain_problems, member_drain_problems, restarted_problem
 from p2pfs.core.status.duplicate_members import duplicate_problems
+from p2pfs.core.swim.member import Member
+from p2pfs.node.gateway_process import GatewaySupervisor
+from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.node.services import Services
-from p2pfs.node.status.free_space import write_problems
+from p2pfs.node.status.capacity import write_problems
 from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 
 
@@ -101,3 +110,71 @@ def _worker_problems(node: str) -> list[Problem]:
         )
         for it in green.failing_workers()
     ]
+
+
+# --- readiness -----------------------------------------------------------------------------------------
+# Says from this node's own state, without a request to a peer, whether S3 writes would succeed.
+
+def unserved(services: Services) -> list[str]:
+    """Return the names of the gateways that are configured, and would not serve a new client."""
+    return [it.name for it in services.workers if isinstance(it, GatewaySupervisor) and it.is_down]
+
+
+def readiness(services: Services) -> dict[str, Any]:
+    """Return the `readiness` of a ROWS response. A linearizable read has to show that the Raft leader answers."""
+    cluster, raft = services.cluster, services.raft_node.raft
+    members = cluster.members()
+    reachable = {it.id for it in members if cluster.is_reachable(it)} | {cluster.id}
+    writable = {it.id for it in members if it.id in reachable and it.capacity and not it.drains and not it.is_full}
+    quorum = cluster.quorum(services.config.cluster.write_quorum)
+    voters = [member_of(it) for it in raft.voters]
+    can_commit = bool(voters) or not cluster.dead_members()  # the first change needs every member
+    has_majority_without = 2 * sum(it in reachable and it != cluster.id for it in voters) > len(voters)
+    return {
+        "is_down": services.s3_gateway.is_down,
+        "is_provisioning": services.is_provisioning, "write_quorum": quorum,
+        "can_write": can_commit and len(writable) >= quorum,
+        "others_can_read": has_majority_without,
+        "others_can_write": has_majority_without and len(writable - {cluster.id}) >= quorum,
+    }
+
+
+# --- drain health --------------------------------------------------------------------------------------
+# Reports draining members and disks that leave new content with fewer replicas than the cluster could give it.
+
+def member_drain_problems(members: Sequence[Member], replicas: int, write_quorum: int) -> Iterator[Problem]:
+    """Yield a problem for each draining member that is needed. Every node produces the same text."""
+    staying, wanted = sum(not it.drains for it in members), min(replicas, len(members))
+    effect = _effect("nodes", staying, wanted, write_quorum)
+    for member in (it for it in members if it.drains and staying < wanted):
+        yield Problem(
+            "degraded", f"{member.name} is draining, {effect}; run `p2pfs-cli drain --cancel` there, or add a node",
+            (run("drain", "--cancel", node=member.name),),
+        )
+
+
+def disk_drain_problems(disks: Sequence[DiskReport], copies: int, write_quorum: int) -> Iterator[Problem]:
+    """Like `member_drain_problems`, for the listed disks of one node, which should keep each block `copies` times."""
+    leaving = [it for it in disks if it.state in ("draining", "drained")]
+    staying = sum(bool(it.id) for it in disks) - len(leaving)
+    wanted = min(copies, staying + len(leaving))
+    effect = _effect("disks", staying, wanted, write_quorum)
+    for disk in leaving if staying < wanted else ():
+        yield Problem("degraded", (
+            f"{disk.title} is {disk.state}, {effect}; run `p2pfs-cli disk drain --cancel {disk.id}` there, or add a "
+            "disk"
+        ), (run("disk", "drain", "--cancel", disk.id, node=disk.node, subject=disk.path),))
+
+
+def restarted_problem(name: str) -> Problem:
+    """Return the problem of a node that runs again although its drain is complete."""
+    return Problem("degraded", (
+        f"{name} was drained, has been started again, and takes no data; run `p2pfs-cli drain --cancel` there to use "
+        "it, or stop it for good"
+    ), (run("drain", "--cancel", node=name),))
+
+
+def _effect(what: str, staying: int, wanted: int, write_quorum: int) -> str:
+    quorum = min(wanted, write_quorum)
+    lowered = f", and writes are acknowledged by {staying} instead of {quorum}" if 0 < staying < quorum else ""
+    return f"so only {staying} of the {wanted} {what} needed for the replicas can take new content{lowered}"

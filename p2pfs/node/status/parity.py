@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.status.disk_replicas import replicas_on_disks
+from p2pfs.core.status.disk_health import replicas_on_disks
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.core.stripes import reed_solomon
 from p2pfs.core.stripes.counts import StripeCounts, total_counts

@@ -14,7 +14,7 @@ from p2pfs.core.problems import Problem
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.node.mirror.report import mirror_states, mirrored_by
 from p2pfs.node.services import Services
-from p2pfs.node.status.free_space import repair_remarks
+from p2pfs.node.status.capacity import repair_remarks
 from p2pfs.node.status.health import ClusterHealth, cluster_health
 from p2pfs.node.status.parity import ParityNote, default_policy, new_stripe_survival, parity_notes
 from p2pfs.store.meta.catalog import RecordCounts

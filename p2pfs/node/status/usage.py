@@ -1,25 +1,28 @@
-"""Records the cluster's space every hour, and reports it with the totals of the buckets and a forecast."""
+"""Records what the console shows of the past: the space of the cluster, and the events of this node."""
 
 from __future__ import annotations
 
 import logging
+import time
 from typing import NamedTuple
 
 import xxhash
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, PART, VERSION
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.status import capacity_trend
 from p2pfs.core.status.capacity_trend import HOUR_S, MOVING, ClusterUsage, Forecast, SpaceSample
+from p2pfs.core.status.history import History
 from p2pfs.node.services import Services
 from p2pfs.node.status.capacity import cluster_capacity
 from p2pfs.node.status.health import cluster_health
 from p2pfs.node.status.parity import default_policy
 from p2pfs.node.worker import Worker
+from p2pfs.store.age_clock import since_boot_s
 from p2pfs.store.meta.ledger_reader import LedgerReader
-from p2pfs.store.record_file import CAPACITY
+from p2pfs.store.record_file import CAPACITY, HISTORY
 
 log = logging.getLogger(__name__)
 
@@ -115,3 +118,34 @@ def _bucket_totals(services: Services) -> tuple[int | None, int | None, int | No
         sum(rows for (kind, _), (rows, _) in groups if kind == OBJECT),
         sum(size for (kind, _), (_, size) in groups if kind in (OBJECT, VERSION, PART)),
     )
+
+
+class HistoryRecorder(Worker):
+    """Saves `services.history` after each event."""
+
+    def __init__(self, services: Services) -> None:
+        super().__init__("history")
+        self._services = services
+        self._changed = green.Signal()
+        events = services.local.run(HISTORY.load, services.config.node.data_dir)
+        services.history = History(events, self._changed.notify)
+        self._saved = services.history.events
+        self._add_loop("record", self._step, wakes_on=[self._changed])
+
+    def _step(self) -> green.Idle:
+        services = self._services
+        note_scrub(services)
+        if (events := services.history.events) is not self._saved and not services.cluster.has_disk_fault:
+            try:
+                services.local.run(HISTORY.save, services.config.node.data_dir, events)
+                self._saved = events
+            except errors.P2pfsError as error:  # a full or failing disk is what the events may be about
+                log.debug("cannot save the history: %s", error)
+        return green.Idle()
+
+
+def note_scrub(services: Services) -> None:
+    """Bring the scrub's events up to date."""
+    state = services.scrub.state()
+    has_absent_disks = bool(services.disk_manager.disks.unavailable())
+    services.history.note_scrub(time.time(), since_boot_s(), state["oldest_s"], state["bad_blocks"], has_absent_disks)

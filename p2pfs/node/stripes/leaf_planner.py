@@ -14,13 +14,17 @@ from p2pfs import green
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.stripes.allowance import Allowance
-from p2pfs.core.stripes.grouping import Grouping
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.open_stripe import OpenStripe, Reserved
 from p2pfs.node.transfer.local_store import Block
 from p2pfs.node.transfer.replicate import OnWrite
 from p2pfs.pacing.spool import Backlog, Spool
+
+SIMILAR = 1.2
+"""A leaf joins a stripe whose longest leaf differs from it by at most this factor."""
+LEAVES_PER_OPEN_STRIPE = 6
+MAX_OPEN_STRIPES = 6
 
 
 class Plan(NamedTuple):
@@ -186,3 +190,29 @@ class HeldLeaves:
         self.take()
         if self._parked is not None:
             self._parked.close()
+
+
+# --- grouping ------------------------------------------------------------------------------------------
+# Groups leaves of similar length into stripes, because a parity block is as long as the longest leaf.
+
+class Grouping:
+    """Assigns the leaves of one store to stripes. tests/sim/test_stripe_space.py measures the result.
+
+    Each open stripe may end short, so their number grows only with the leaves that differ in length from the one
+    before. A file of fixed chunks therefore has one.
+    """
+
+    def __init__(self) -> None:
+        self._last_size = 0
+        self._size_changes = 0
+
+    def choose(self, longest: Sequence[int], size: int, may_open: bool = True) -> int | None:
+        """Return the index of the open stripe for a leaf, given the longest leaf of each; None to open another."""
+        def distance(index: int) -> float:
+            return max(longest[index], size) / min(longest[index], size)
+
+        self._size_changes += size != self._last_size
+        self._last_size = size
+        best = min(range(len(longest)), key=distance, default=None)
+        may_open &= len(longest) < min(MAX_OPEN_STRIPES, self._size_changes // LEAVES_PER_OPEN_STRIPE)
+        return None if best is None or (may_open and distance(best) > SIMILAR) else best

@@ -11,8 +11,8 @@ import pytest
 from p2pfs import green
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.node.reading import send_leaves
-from p2pfs.node.reading.send_leaves import LeafRange
+from p2pfs.node.reading import small_reads
+from p2pfs.node.reading.small_reads import LeafRange
 from tests.green.world import ScriptedCluster
 
 SIZE = 100_000
@@ -44,7 +44,7 @@ def send(world: ScriptedCluster, leaves: list[bytes], start: int = 0, gone: int 
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * SIZE)
         ranges.append(LeafRange(CID(RAW, multihash(SHA2_256, data)), len(data), start, len(data), ours.fileno()))
     with world.paced.buffer() as scratch, green.deadline(10, "sending leaves"):
-        sent = send_leaves.send_leaves(world.local, world.fetcher, ranges, scratch)
+        sent = small_reads.send_leaves(world.local, world.fetcher, ranges, scratch)
     received = []
     for index, (ours, theirs) in enumerate(pairs):
         ours.close()
@@ -74,7 +74,7 @@ def test_slow_and_disconnected_clients_hold_nobody_up(world: ScriptedCluster, wh
 def test_missing_and_late_leaves_are_left_out(
     world: ScriptedCluster, hangs: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(send_leaves, "FETCH_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(small_reads, "FETCH_TIMEOUT_S", 0.05)
     leaves = [leaf(world, "remote" if hangs else "nowhere"), leaf(world, "local")]
     for peer in world.peers.values():
         peer.hangs = hangs

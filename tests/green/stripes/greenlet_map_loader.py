@@ -9,8 +9,8 @@ from p2pfs import errors
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.repair.block_decisions import CodedBlocks
 from p2pfs.core.stripes import stripe_map
+from p2pfs.node.stripes.local_stripes import RecentCuts
 from p2pfs.node.stripes.map_loader import MapLoader
-from p2pfs.node.stripes.recent_cuts import RecentCuts
 from p2pfs.store.index.stripe_index import StripeIndex
 from tests.unit.core.stripes.layouts import stripe_of
 

@@ -16,8 +16,8 @@ from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.stripes import codec
 from p2pfs.node.stripes.find_blocks import find_blocks
+from p2pfs.node.stripes.local_stripes import KEEP_S, MAX_STRIPES_PER_LEAF
 from p2pfs.node.stripes.map_loader import MapLoader
-from p2pfs.node.stripes.recent_cuts import KEEP_S, MAX_STRIPES_PER_LEAF
 from tests.sim.nodes.clusters import block_of, collect, leaves, read, start, stop, store, stored, stripes_of, verdict
 from tests.sim.nodes.uploads import write_without_row
 

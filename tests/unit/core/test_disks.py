@@ -8,8 +8,14 @@ from p2pfs import errors
 from p2pfs.core.disk_report import MAX_DISKS, NO_WRITABLE_DISK, DiskReport, ReportedDisks
 from p2pfs.core.json_records import decode
 from p2pfs.core.problems import DownMember
-from p2pfs.core.status.disk_health import DiskCopies, copy_problems, disk_problems, shared_devices, space_problems
-from p2pfs.core.status.disk_replicas import replicas_on_disks
+from p2pfs.core.status.disk_health import (
+    DiskCopies,
+    copy_problems,
+    disk_problems,
+    replicas_on_disks,
+    shared_devices,
+    space_problems,
+)
 from p2pfs.core.status.duplicate_members import duplicate_problems
 from p2pfs.core.status.health import evaluate
 from p2pfs.core.status.node_shortage import find_shortage

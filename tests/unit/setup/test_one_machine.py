@@ -6,8 +6,8 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.status.capacity import DiskSpace
-from p2pfs.core.status.redundancy_choices import choices
 from p2pfs.setup import new_disks
+from p2pfs.setup.one_machine import choices
 
 TB = 10**12
 

@@ -9,8 +9,7 @@ from p2pfs.core.auth.rights import Right
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.auth.authorization import authorize_acl
-from p2pfs.gateway.s3.object_responses import requested_version
-from p2pfs.gateway.s3.object_updates import update_version
+from p2pfs.gateway.s3.object_responses import requested_version, update_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.s3_formats.access import acls, policies, public_access

@@ -1,28 +1,36 @@
-"""Handlers for creating and deleting buckets, versioning and tagging, and stubs for unsupported bucket settings."""
+"""Handlers for creating and deleting buckets and for their settings, with stubs for the unsupported ones."""
 
 from __future__ import annotations
 
+import os
+from collections.abc import Collection
 from typing import Any
 
 from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.auth.rights import Right
+from p2pfs.core.buckets.event_rules import Rule, as_written
+from p2pfs.core.buckets.lifecycle import pack, unpack
 from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl, authorize_inputs
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP
 from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS
-from p2pfs.gateway.s3.object_responses import requested_version, version_header
-from p2pfs.gateway.s3.object_updates import update_version
+from p2pfs.gateway.s3.object_responses import requested_version, update_version, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.s3_formats import checks
+from p2pfs.s3_formats import checks, lifecycle_xml
 from p2pfs.s3_formats.access import acls
 from p2pfs.s3_formats.access.public_access import read_ownership
 from p2pfs.s3_formats.checks import check_bucket_name
+from p2pfs.s3_formats.encryption_config import ROOT, from_xml, to_xml
 from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
+from p2pfs.s3_formats.notification_xml import bucket_fields, invalid, read_rules, rule_element
+from p2pfs.s3_formats.website_config import read_website, to_elements
 from p2pfs.s3_formats.xml_documents import MAX_BUCKET_TAGS, read_bucket_configuration, read_tagging, read_versioning
 
 LOCK_ENABLED, NAMESPACE = "x-amz-bucket-object-lock-enabled", "x-amz-bucket-namespace"
+SKIP_VALIDATION = "x-amz-skip-destination-validation"
 
 
 def create(request: S3Request) -> S3Response:
@@ -174,3 +182,87 @@ def fixed(request: S3Request) -> S3Response:
     if request.method == "GET":
         return xml_response(*FIXED[name])
     raise S3Error("NotImplemented", f"The {name} of a bucket cannot be changed")
+
+
+# --- website -------------------------------------------------------------------------------------------
+# Handles a bucket's website configuration. `gateway/website` serves the sites.
+
+def website_settings(request: S3Request) -> S3Response:
+    """Handle GetBucketWebsite, PutBucketWebsite and DeleteBucketWebsite."""
+    backend = request.backend
+    bucket = backend.bucket(request.bucket)
+    if request.method == "GET":
+        if not bucket.website:
+            raise S3Error("NoSuchWebsiteConfiguration", BucketName=request.bucket)
+        return xml_response("WebsiteConfiguration", to_elements(bucket.website))
+    if request.method == "DELETE":
+        if not bucket.website:
+            return S3Response(status=204)
+        authorize(request, Right.ADMINISTER, "DeleteBucketWebsite", request.bucket)
+    website = read_website(request.document()) if request.method == "PUT" else {}
+    backend.update_bucket(bucket, website=website)
+    return S3Response(status=200 if website else 204)
+
+
+# --- notifications -------------------------------------------------------------------------------------
+# Handles a bucket's notification configuration. Its rules can only name webhooks that the operator configured.
+
+def notification_rules(request: S3Request) -> S3Response:
+    """Handle GetBucketNotificationConfiguration and PutBucketNotificationConfiguration."""
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
+        rules = [as_written(Rule(**it), bucket.notification_spellings) for it in bucket.notifications]
+        return xml_response("NotificationConfiguration", list(map(rule_element, rules)))
+    if request.headers.get(SKIP_VALIDATION, "false").lower() not in ("true", "false"):
+        raise invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
+    rules = read_rules(request.document())
+    if rules:
+        _check_targets(rules, request.node.ledger.rows(webhooks=True, allow_stale=True)["webhooks"])
+    request.backend.update_bucket(bucket, **bucket_fields(rules))
+    return S3Response(status=200)
+
+
+def _check_targets(rules: list[Rule], known: Collection[str]) -> None:
+    for rule in rules:
+        if rule.target not in known:
+            raise invalid(
+                f"Unable to validate the following destination configurations: this node has no webhook "
+                f"{rule.target} in [s3] webhooks", rule.kind, rule.arn,
+            )
+
+
+# --- lifecycle -----------------------------------------------------------------------------------------
+# Handles a bucket's lifecycle rules, which expire objects, versions and uploads. The leader applies them.
+
+def lifecycle_rules(request: S3Request) -> S3Response:
+    """Handle GetBucketLifecycleConfiguration, PutBucketLifecycleConfiguration and DeleteBucketLifecycle."""
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
+        if not bucket.lifecycle:
+            raise S3Error("NoSuchLifecycleConfiguration", BucketName=request.bucket)
+        elements = [("Rule", lifecycle_xml.rule_elements(unpack(rule))) for rule in bucket.lifecycle]
+        return xml_response("LifecycleConfiguration", elements)
+    rules = lifecycle_xml.read_rules(request.document()) if request.method == "PUT" else []
+    request.backend.update_bucket(
+        bucket, lifecycle=[pack({**rule, "id": rule["id"] or os.urandom(16).hex()}) for rule in rules]
+    )
+    request.backend.bucket(request.bucket)  # refreshes the cached rules, which x-amz-expiration uses
+    return S3Response(status=200 if rules else 204)
+
+
+# --- bucket encryption ---------------------------------------------------------------------------------
+
+def encryption(request: S3Request) -> S3Response:
+    """Handle GetBucketEncryption, PutBucketEncryption and DeleteBucketEncryption."""
+    bucket = request.backend.bucket(request.bucket)
+    if request.method == "GET":
+        if not bucket.encryption:
+            raise S3Error("ServerSideEncryptionConfigurationNotFoundError", BucketName=request.bucket)
+        return xml_response(ROOT, to_xml(bucket.encryption))
+    if request.method == "DELETE":
+        if not bucket.encryption:
+            return S3Response(status=204)
+        authorize(request, Right.ADMINISTER, "PutEncryptionConfiguration", request.bucket)
+    setting = from_xml(request.document()) if request.method == "PUT" else {}
+    sse.set_default(request.node, request.backend, bucket, setting)
+    return S3Response(status=200 if request.method == "PUT" else 204)

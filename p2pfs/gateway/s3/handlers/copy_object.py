@@ -18,10 +18,9 @@ from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.s3.addressing import decode_source
 from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.handlers.get_object import reader
 from p2pfs.gateway.s3.handlers.put_object import new_key, parse_metadata
-from p2pfs.gateway.s3.object_responses import version_header
+from p2pfs.gateway.s3.object_responses import expiration_header, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.s3_formats import checksums, encryption_config

@@ -1,34 +1,46 @@
-"""The handler for GetObject and HeadObject."""
+"""The handlers for GetObject, HeadObject and GetObjectAttributes."""
 
 from __future__ import annotations
 
 import functools
 import re
 from collections.abc import Mapping
+from itertools import islice
 from posixpath import splitext
+from typing import Any
 from urllib.parse import unquote
 
 from p2pfs.core.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import content_of
-from p2pfs.gateway.buckets.object_headers import validator_headers
+from p2pfs.gateway.buckets.object_headers import validator_headers, validators
 from p2pfs.gateway.buckets.preconditions import check_read
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
+from p2pfs.gateway.http.conditional import ByteRange, Unsatisfiable, single_range
 from p2pfs.gateway.http.streaming import RangeBody, Read
 from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.expiration_header import expiration_header
-from p2pfs.gateway.s3.object_responses import checksum_headers, require_content, version_header
-from p2pfs.gateway.s3.ranges import select_range
+from p2pfs.gateway.s3.handlers.multipart import parse_count
+from p2pfs.gateway.s3.object_responses import (
+    checksum_headers,
+    expiration_header,
+    requested_version,
+    require_content,
+    version_header,
+)
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.s3_formats import object_lock_xml
-from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.checksums import elements, elements_with_type
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 from p2pfs.s3_formats.header_text import META, STORAGE_CLASS, STORED_HEADERS, check_value, encode_metadata, is_name
+from p2pfs.s3_formats.xml_documents import MAX_PARTS
 from p2pfs.terminal import is_text
 
 _OVERRIDES = {f"response-{lower}": name for lower, name in STORED_HEADERS.items()}
 _FILE_NAME = re.compile(r"""; *(?:filename=(?:"([^"]*)"|([^\s";,]+))|filename\*=utf-8''([^\s";,]+))""", re.IGNORECASE)
 _ATTACHMENT = re.compile(f" *attachment(?: *{_FILE_NAME.pattern})*[; ]*", re.IGNORECASE)
+ATTRIBUTES_HEADER = "x-amz-object-attributes"
+MAX_LISTED_PARTS = 1000
 
 
 def get(request: S3Request) -> S3Response:
@@ -110,3 +122,82 @@ def reader(request: S3Request, obj: Object, key: sse.Key | None) -> Read:
     if key is None:
         return functools.partial(request.backend.reads.content, obj.cid, obj.size)
     return functools.partial(request.node.read_plain, content_of(obj, key.key))
+
+
+# --- ranges --------------------------------------------------------------------------------------------
+# Selects the bytes of an object that a read returns, by `Range` or by `partNumber`.
+
+def select_range(request: S3Request, obj: Object, headers: dict[str, str]) -> tuple[int, int, int]:
+    """Return start, exclusive end and status, and add the range's response headers. Raises S3Error.
+
+    Unlike in RFC 9110, ranges also apply to HEAD.
+    """
+    if "partNumber" in request.query:
+        if "range" in request.headers:
+            raise S3Error("InvalidRequest", "Cannot specify both Range header and partNumber query parameter")
+        part: ByteRange | None = _part_range(request.query["partNumber"], obj)
+        if obj.part_sizes:
+            headers["x-amz-mp-parts-count"] = str(len(obj.part_sizes))
+    elif "range" not in request.headers:
+        part = None
+    else:
+        try:
+            part = single_range(request.headers, validators(obj), obj.length)
+        except Unsatisfiable:
+            raise S3Error("InvalidRange", headers={"Content-Range": f"bytes */{obj.length}"},
+                          ActualObjectSize=str(obj.length), RangeRequested=request.headers["range"]) from None
+    if part is None:
+        return 0, obj.length, 200
+    if part.start == part.stop:  # Content-Range cannot express an empty part
+        return *part, 200
+    headers["Content-Range"] = part.content_range(obj.length)
+    return *part, 206
+
+
+def _part_range(text: str, obj: Object) -> ByteRange:
+    if not re.fullmatch("[0-9]{1,20}", text) or not 1 <= int(text) <= MAX_PARTS:
+        raise S3Error("InvalidArgument", f"partNumber must be a whole number from 1 to {MAX_PARTS}",
+                      ArgumentName="partNumber")
+    number, sizes = int(text), obj.part_sizes or [obj.length]
+    if number > len(sizes):
+        raise S3Error("InvalidPartNumber")
+    start = sum(sizes[: number - 1])
+    return ByteRange(start, start + sizes[number - 1])
+
+
+# --- object attributes ---------------------------------------------------------------------------------
+# Handles GetObjectAttributes, which returns an object's ETag, checksum, parts, storage class and size as XML.
+
+def attributes(request: S3Request) -> S3Response:
+    """Return the attributes that the `x-amz-object-attributes` header selects."""
+    sse.reject_on_read(request.headers)
+    obj = requested_version(request)
+    check_key(obj.encryption, read_key(request.headers))
+    available: dict[str, Any] = {
+        "ETag": obj.etag, "Checksum": elements_with_type(obj.sums) or None,
+        "ObjectParts": _parts_elements(request, obj), "StorageClass": obj.storage_class, "ObjectSize": obj.length,
+    }
+    requested = {name.strip() for name in request.headers.get(ATTRIBUTES_HEADER, "").split(",")}
+    if not requested <= available.keys():
+        raise invalid_argument(ATTRIBUTES_HEADER, f"must name any of {', '.join(available)}")
+    headers = {"Last-Modified": validator_headers(obj)["Last-Modified"], **version_header(obj)}
+    return xml_response(
+        "GetObjectAttributesResponse", [(name, available[name]) for name in available if name in requested], headers
+    )
+
+
+def _parts_elements(request: S3Request, obj: Object) -> list[tuple[str, Any]] | None:
+    after, limit = (
+        parse_count(request.headers.get(name) or str(default), name)
+        for name, default in (("x-amz-part-number-marker", 0), ("x-amz-max-parts", MAX_LISTED_PARTS))
+    )
+    if not (sizes := obj.part_sizes):
+        return None
+    listed = list(islice(enumerate(sizes, 1), after, after + min(limit, MAX_LISTED_PARTS)))
+    last = listed[-1][0] if listed else after
+    return [
+        ("PartsCount", len(sizes)), ("PartNumberMarker", after), ("NextPartNumberMarker", last),
+        ("MaxParts", limit), ("IsTruncated", last < len(sizes)),
+        *(("Part", [("PartNumber", number), ("Size", size), *elements(obj.part_checksums(number))])
+          for number, size in listed),
+    ]

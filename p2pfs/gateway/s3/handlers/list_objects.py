@@ -1,4 +1,4 @@
-"""Handlers for ListBuckets, ListObjects and ListObjectsV2."""
+"""Lists the objects, the versions and the multipart uploads of a bucket."""
 
 from __future__ import annotations
 
@@ -9,15 +9,22 @@ from typing import Any
 
 from p2pfs.core.auth.key_format import REGION
 from p2pfs.core.buckets import rows
-from p2pfs.core.buckets.rows import Object
+from p2pfs.core.buckets.rows import UPLOAD, Object, to_objects, upload_id, upload_number
+from p2pfs.core.buckets.transactions import ALL_VERSIONS
+from p2pfs.core.meta.ledger import RowKey
+from p2pfs.gateway.buckets.backend import Listed
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
+from p2pfs.gateway.s3.handlers.multipart import parse_count, upload_fields
 from p2pfs.gateway.s3.paging import (
     ListRequest,
+    Marker,
     encode_token,
+    list_entries,
     list_page,
     parse_list_buckets,
     parse_list_v1,
     parse_list_v2,
+    parse_list_versions,
 )
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
@@ -131,3 +138,69 @@ def checksum_fields(obj: Object) -> RawXml:
 def _checksum_fields(kind: str, *names: str) -> RawXml:
     name = stored_algorithm(dict.fromkeys(names, ""))
     return RawXml(name and f"<ChecksumAlgorithm>{name}</ChecksumAlgorithm><ChecksumType>{text(kind)}</ChecksumType>")
+
+
+def uploads(request: S3Request) -> S3Response:
+    """List one page of uploads, starting after `key-marker` and `upload-id-marker`."""
+    query = request.query
+    request.backend.bucket(request.bucket)
+    encode = key_encoder(query.get("encoding-type", ""))
+    max_uploads = min(parse_count(query.get("max-uploads") or str(PAGE), "max-uploads"), PAGE)
+    params = ListRequest(query.get("prefix", ""), query.get("delimiter", ""), query.get("key-marker", ""), max_uploads)
+    params = narrow_listing(request, "ListBucketMultipartUploads", params)
+    marker = query.get("upload-id-marker", "")
+
+    def fetch(start: Marker, limit: int, until: str | None) -> Listed:
+        page = request.node.ledger.rows_after(RowKey(UPLOAD, request.bucket, start.key, start.id or 0), limit, until)
+        return Listed([(upload, False) for upload in to_objects(page)], len(page) == limit)
+
+    listed, prefixes, last = list_entries(fetch, params, upload_number(marker) if marker else None)
+    return xml_response("ListMultipartUploadsResult", [
+        ("Bucket", request.bucket), ("KeyMarker", encode(params.marker)), ("UploadIdMarker", marker),
+        ("NextKeyMarker", encode(last.key) if last else None),
+        ("NextUploadIdMarker", upload_id(last.id) if last and last.id else None), ("Prefix", encode(params.prefix)),
+        ("Delimiter", encode(params.delimiter) or None), ("MaxUploads", max_uploads), ("IsTruncated", last is not None),
+        ("EncodingType", query.get("encoding-type") or None),
+        *(("Upload", [
+            ("Key", encode(upload.key)), ("UploadId", upload_id(upload.id)), ("Initiator", OWNER), ("Owner", OWNER),
+            *upload_fields(upload), ("Initiated", iso_time(upload.at)),
+        ]) for upload, _ in listed),
+        *common_prefixes(prefixes, encode),
+    ])
+
+
+def versions(request: S3Request) -> S3Response:
+    """List one page of versions, starting after `key-marker` and `version-id-marker`."""
+    backend, query = request.backend, request.query
+    backend.bucket(request.bucket)
+    params = narrow_listing(request, "ListBucketVersions", parse_list_versions(query))
+    marker_id = None
+    if (version_id := query.get("version-id-marker")) and params.includes(params.marker):
+        marker_id = backend.marker_position(request.bucket, params.marker, version_id)
+
+    def fetch(start: Marker, limit: int, until: str | None) -> Listed:
+        before = ALL_VERSIONS if start.id is None else start.id
+        return backend.list_versions(request.bucket, start.key, before, limit, until)
+
+    listed, prefixes, last = list_entries(fetch, params, marker_id)
+    encode = key_encoder(query.get("encoding-type", ""))
+    fields = common_fields(request, params, last is not None)
+    fields += [
+        ("KeyMarker", encode(params.marker)), ("VersionIdMarker", query.get("version-id-marker", "")),
+        ("NextKeyMarker", encode(last.key) if last else None),
+        ("NextVersionIdMarker", f"{last.id:016x}" if last and last.id else None),
+    ]
+    fields += [_version_element(it, encode(it.key), is_latest) for it, is_latest in listed]
+    return xml_response("ListVersionsResult", fields + common_prefixes(prefixes, encode))
+
+
+def _version_element(obj: Object, key: str, is_latest: bool) -> tuple[str, Fields]:
+    fields: Iterable[tuple[str, Any]] = [
+        ("Key", key), ("VersionId", obj.version_id), ("IsLatest", is_latest), ("LastModified", iso_time(obj.at))
+    ]
+    if not obj.cid:
+        return "DeleteMarker", [*fields, ("Owner", OWNER)]
+    return "Version", [
+        *fields, ("ETag", f'"{obj.etag}"'), ("Size", obj.length), ("Owner", OWNER), ("StorageClass", obj.storage_class),
+        ("Checksum", checksum_fields(obj)),
+    ]

@@ -30,11 +30,10 @@ from p2pfs.gateway.buckets.preconditions import WRITE_CONDITIONS, write_check
 from p2pfs.gateway.buckets.shared_content import share_content
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
 from p2pfs.gateway.s3.auth.authorization import authorize_upload_change
-from p2pfs.gateway.s3.expiration_header import expiration_header
 from p2pfs.gateway.s3.handlers import part_checksums
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE, copy_range, get_checksums, resolve_source, source_headers
 from p2pfs.gateway.s3.handlers.put_object import check_length, new_key, parse_metadata
-from p2pfs.gateway.s3.object_responses import version_header
+from p2pfs.gateway.s3.object_responses import expiration_header, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.s3_formats import checks, object_lock_xml

@@ -7,8 +7,7 @@ from typing import Any
 from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.s3.auth.authorization import may_bypass_governance
-from p2pfs.gateway.s3.object_responses import requested_version
-from p2pfs.gateway.s3.object_updates import update_version
+from p2pfs.gateway.s3.object_responses import requested_version, update_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.s3_formats import checks, object_lock_xml

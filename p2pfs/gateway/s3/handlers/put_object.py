@@ -12,8 +12,7 @@ from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.preconditions import write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.expiration_header import expiration_header
-from p2pfs.gateway.s3.object_responses import checksum_headers, version_header
+from p2pfs.gateway.s3.object_responses import checksum_headers, expiration_header, version_header
 from p2pfs.gateway.s3.payload import Payload, stored_encoding
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response

@@ -8,8 +8,8 @@ from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import read_flags
 from p2pfs.node.handlers.responses import AuditWaiter
 from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S
-from p2pfs.node.members.peer_writes import ask_writes
 from p2pfs.node.repair.garbage_collection import MAX_CLOCK_SKEW_S
+from p2pfs.node.repair.horizon import ask_writes
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import Work, report_progress

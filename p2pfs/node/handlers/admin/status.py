@@ -22,10 +22,9 @@ from p2pfs.node.status.capacity import RECOUNT, RECOUNT_S, cluster_capacity, nod
 from p2pfs.node.status.diagnostics import PEER_TIMEOUT_S, gather, own_facts
 from p2pfs.node.status.gauges import refresh_gauges
 from p2pfs.node.status.health import node_health
-from p2pfs.node.status.history_recorder import note_scrub
 from p2pfs.node.status.report import peer_rows
 from p2pfs.node.status.report import status_report as status_report
-from p2pfs.node.status.usage import USAGE, cluster_usage
+from p2pfs.node.status.usage import USAGE, cluster_usage, note_scrub
 
 _gather_lock = green.Semaphore(1)
 

@@ -18,7 +18,7 @@ from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.content.redundancy_policy import bucket_policy
 from p2pfs.node.meta.proposer import Outcome
 from p2pfs.node.services import Services
-from p2pfs.node.status.readiness import readiness, unserved
+from p2pfs.node.status.local_problems import readiness, unserved
 from p2pfs.node.upload import Content
 from p2pfs.store.meta.ledger_reader import LedgerReader
 

@@ -14,9 +14,9 @@ from p2pfs.core.meta.ledger import Row, RowKey
 from p2pfs.core.protocol import object_batch, wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.handler_session import Session
-from p2pfs.node.buckets.listed_objects import listed_objects
+from p2pfs.node.buckets.bucket_objects import listed_objects
 from p2pfs.node.handlers.responses import decode_head, send_rows
-from p2pfs.node.reading.send_leaves import LeafRange, send_leaves
+from p2pfs.node.reading.small_reads import LeafRange, send_leaves
 from p2pfs.node.services import Services
 
 MAX_OBJECTS = 32

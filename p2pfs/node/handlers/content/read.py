@@ -21,10 +21,9 @@ from p2pfs.net.server import Session
 from p2pfs.node.buckets.encryption import content_of
 from p2pfs.node.handlers.requests import find, find_plain
 from p2pfs.node.handlers.responses import Read, decode_head, plaintext, reply_paced, send_directly, send_parts
-from p2pfs.node.reading.car_export import CarExport
 from p2pfs.node.reading.file_download import FileDownload
 from p2pfs.node.reading.read_ahead import ReadAhead
-from p2pfs.node.reading.reader import Chunks
+from p2pfs.node.reading.reader import CarExport, Chunks
 from p2pfs.node.services import Services
 from p2pfs.node.transfer.progress import report_progress
 

@@ -1,17 +1,28 @@
-"""Handles STORE, which reads streamed content, reports progress, and responds with a receipt."""
+"""Handles STORE and IMPORT, which read streamed content, report progress, and respond with a receipt."""
 
 from __future__ import annotations
 
+import functools
+from typing import Any
+
+from p2pfs import errors
+from p2pfs.core.ipld import car
+from p2pfs.core.ipld.balanced import Block, DagLink
+from p2pfs.core.ipld.cid import CID
+from p2pfs.core.ipld.multihash import SHA2_256, code_of, digest_of
 from p2pfs.core.meta.pin_notes import PinNotes
+from p2pfs.core.meta.pins import MAX_COUNT, Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.content.pin_upload import coding_fields, commit_pins, new_pin, written_replicas
 from p2pfs.node.content.redundancy_policy import requested_policy, require_capacity
-from p2pfs.node.content.store_records import RecordParser, ingest_progress, new_intake, reading_own_blocks
+from p2pfs.node.content.store_records import PartReader, RecordParser, ingest_progress, new_intake, reading_own_blocks
 from p2pfs.node.handlers.requests import check_pin_name, effective_rights, read_options
 from p2pfs.node.pins import retention
 from p2pfs.node.services import Services
+from p2pfs.node.upload import Upload
 
 
 def store(services: Services, session: Session, line: Line) -> None:
@@ -64,3 +75,65 @@ def _preload_previous_version(services: Services, name: str) -> None:
     last = catalog.run(catalog.catalog.find_name, name) if name and services.stripes.here.has_parity else None
     if last is not None and last.coding is not None and last.coding.map is not None:
         services.stripes.preload(last.coding.map)
+
+
+# --- import car ----------------------------------------------------------------------------------------
+# Handles IMPORT, which verifies and stores the blocks of a CAR file and then pins its roots.
+
+def import_car(services: Services, session: Session, line: Line) -> None:
+    """IMPORT: send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
+    options = read_options(session.body())
+    session.title = options.get("name", "")
+    check_pin_name(services, session.title)
+    services.replicated_catalog.check_space()
+    policy = requested_policy(services, options)
+    intake = new_intake(services, session)
+    reader = car.CarReader(functools.partial(intake.read, PartReader(session)))
+    if policy.is_coded and not reader.roots:  # no pin would refer to the stripes
+        policy = Redundancy.of_replicas(policy.replicas)
+    if policy.is_coded and "parity" in options:
+        require_capacity(services, policy)
+    upload = services.uploads.open_upload(
+        policy, chunker=options.get("chunker"), hash=options.get("hash"), dry_run=options.get("dry_run", False)
+    )
+    ingest = intake.ingest = upload.ingest
+    with ingest_progress(session, ingest), upload:
+        for cid, data in reader:
+            ingest.check()
+            if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: batch the fsyncs
+                ingest.add_branches([Block(cid, data)])
+            else:
+                upload.write_block(cid, data)
+            del data  # the next block may take long to arrive
+        ingest.flush()
+        received = ingest.blocks
+        try:
+            pinned = [_pin_for_root(services, upload, root, options) for root in reader.roots]
+        except (errors.NotFound, errors.Unavailable):
+            ingest.keep_unpinned()  # another CAR may bring the rest
+            upload.await_sequel()
+            raise
+        commit_pins(services, upload, [pin for pin, _ in pinned], effective_rights(session, options))
+        if not pinned:
+            upload.await_sequel()
+    session.reply(wire.dump_json({
+        "roots": [row for _, row in pinned], "blocks": received, "new_blocks": ingest.new_blocks,
+        "new_bytes": ingest.new_bytes, "replicas": ingest.min_replicas,
+    } | coding_fields(services, ingest)))
+
+
+def _pin_for_root(services: Services, upload: Upload, root: CID, options: dict[str, Any]) -> tuple[Pin, dict[str, Any]]:
+    """Return the pin for an imported root, and its row in the response.
+
+    Raises NotFound if its DAG is incomplete, and Malformed if it claims a size that a pin cannot represent.
+    """
+    blocks = upload.include(root)
+    entry = services.reader.entry(root)
+    size = entry["size"] if entry["size"] is not None else services.reader.leaf_bytes(root)
+    if size > MAX_COUNT:
+        raise errors.Malformed(f"{root} claims to hold {size} bytes, which is impossible")
+    sha256 = None
+    if entry["type"] == "file" and root.is_leaf and code_of(root.multihash) == SHA2_256:
+        sha256 = digest_of(root.multihash).hex()
+    pin = new_pin(services, DagLink(root, size, size), blocks, options, sha256)
+    return pin, {"cid": str(root), "name": options.get("name", ""), **entry, "pinned": True}

@@ -13,7 +13,7 @@ from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.folder_pages import FolderRequest
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
-from p2pfs.node.buckets.listed_objects import listed_objects
+from p2pfs.node.buckets.bucket_objects import listed_objects
 from p2pfs.node.services import Services
 from p2pfs.store.meta.ledger_reader import LedgerReader
 

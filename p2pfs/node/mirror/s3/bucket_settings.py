@@ -1,4 +1,8 @@
-"""Reads a bucket's settings with the gateway's parsers. The result never grants or expires more than the original."""
+"""Reads a bucket's settings with the gateway's parsers. The result never grants or expires more than the original.
+
+While a key `a` has a version or a delete marker, no listing shows `a/b`, whatever its prefix, delimiter or marker. Any
+key could hide others, so only a total can reveal them. MinIO's scanner counts in the background, and may be behind.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import contextlib
 import json
 import re
 from collections.abc import Callable
-from typing import Any
+from typing import Any, NamedTuple
 from xml.etree.ElementTree import Element, tostring
 
 from p2pfs.core.buckets import lifecycle
@@ -15,8 +19,7 @@ from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
 from p2pfs.core.buckets.object_lock import AFTER_HOLD, DAY_MS
 from p2pfs.core.buckets.rows import BucketInfo, dump_value
 from p2pfs.core.mirror.omissions import ACCOUNT_BLOCK, DEFAULT_EVENT_HOLDS, WIDER_DENIES, Omissions
-from p2pfs.node.mirror.s3.listing import Version
-from p2pfs.node.mirror.s3.minio_account import MinioAccount
+from p2pfs.node.mirror.s3.listing import Keys, Version
 from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server, Strings
 from p2pfs.s3_formats import cors_xml, encryption_config, lifecycle_xml, object_lock_xml
 from p2pfs.s3_formats.access import policies
@@ -53,6 +56,8 @@ _AMAZON_ONLY = {
     "requestPayment": ("RequestPaymentConfiguration", "Payer[.='Requester']", "charges to requesters"),
     "accelerate": ("AccelerateConfiguration", "Status[.='Enabled']", "transfer acceleration"),
 }
+ACCOUNT_INFO = "minio/admin/v3/accountinfo"
+"""Unlike the rest of the admin API, it needs no permission. It has the buckets that the key may use."""
 
 
 def read_bucket(server: Server, account: MinioAccount, name: str, at_ms: int, omissions: Omissions) -> BucketInfo:
@@ -278,3 +283,63 @@ def max_days(days: str, years: str) -> int:
     if not re.fullmatch("[0-9]{0,5} [0-9]{0,3}", f"{days} {years}"):
         raise Failed("the duration of its event hold is invalid")
     return max(int(days or 0), 366 * int(years or 0))
+
+
+# --- minio account -------------------------------------------------------------------------------------
+# Reads MinIO's quota of each bucket, and its own count, which includes the keys that it hides.
+
+class Total(NamedTuple):
+    """The keys of a bucket, also the deleted ones that have versions, and the size of all versions."""
+
+    keys: int = 0
+    bytes: int = 0
+
+    def plus(self, page: Keys) -> Total:
+        """Add a page of a listing."""
+        return Total(self.keys + len(page), self.bytes + sum(it.size for versions in page.values() for it in versions))
+
+
+class BucketFacts(NamedTuple):
+    """What the account's information says of a bucket."""
+
+    total: Total
+    quota_bytes: int
+
+
+class MinioAccount:
+    """The account's information, which is read once for each round."""
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
+        self._buckets: dict[str, BucketFacts] | None = None
+        self.why_none = "it has no count"
+
+    def facts(self, bucket: str) -> BucketFacts | None:
+        """Return None if the server does not tell; see `why_none`. Raises Failed if it throttles."""
+        if self._buckets is None:
+            try:
+                self._buckets = self._server.run(parse_account, self._server.get(ACCOUNT_INFO))
+            except Failed as error:
+                if error.is_throttled:
+                    raise
+                self._buckets, self.why_none = {}, str(error)
+        return (self._buckets or {}).get(bucket)
+
+
+def parse_account(body: bytes) -> dict[str, BucketFacts]:
+    """Parse the account's information. Raises Failed."""
+    try:
+        buckets = {
+            it["name"]: BucketFacts(Total(it["objects"], it["size"]), _quota_bytes(it.get("details") or {}))
+            for it in json.loads(body)["Buckets"] or ()
+        }
+    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+        raise Failed("its account information is malformed") from None
+    if not all(type(it) is int and 0 <= it < 2**63 for total, quota in buckets.values() for it in (*total, quota)):
+        raise Failed("its account information has an invalid number")
+    return buckets
+
+
+def _quota_bytes(details: dict[str, Any]) -> Any:
+    quota = details.get("quota") or {}
+    return quota.get("size") or quota.get("quota", 0)  # the field was renamed

@@ -16,11 +16,10 @@ from p2pfs.core.mirror.messages import Coverage
 from p2pfs.core.mirror.omissions import BUCKET_KEYS, UNCONFIRMED, Omissions
 from p2pfs.core.mirror.source_rows import checked
 from p2pfs.node.mirror.copy import MAX_BUCKETS, Copy, batched
-from p2pfs.node.mirror.s3.bucket_settings import read_bucket
+from p2pfs.node.mirror.s3.bucket_settings import MinioAccount, Total, read_bucket
 from p2pfs.node.mirror.s3.content_check import part_count
 from p2pfs.node.mirror.s3.download import STREAMS, Download, Downloader, with_own_key
 from p2pfs.node.mirror.s3.listing import Keys, Version, has_bucket, list_buckets
-from p2pfs.node.mirror.s3.minio_account import MinioAccount, Total
 from p2pfs.node.mirror.s3.objects import Changed, SourceBucket
 from p2pfs.node.mirror.s3.plan import KeyPlan
 from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server

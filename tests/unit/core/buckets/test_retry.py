@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from p2pfs.core.buckets.retry import MAX_ATTEMPTS, commit_with_retries
+from p2pfs.node.meta.ledger_bulk import MAX_ATTEMPTS, commit_with_retries
 
 
 def test_the_first_retry_does_not_wait() -> None:

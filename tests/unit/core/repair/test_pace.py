@@ -2,8 +2,7 @@ import pytest
 
 from p2pfs.config import Config
 from p2pfs.config.options import RepairSection
-from p2pfs.core.repair.pace import ClientLoad, Countdown
-from p2pfs.node.transfer.repair_pace import RepairPace
+from p2pfs.node.transfer.repair_pace import ClientLoad, Countdown, RepairPace
 
 MIB = 1024**2
 

@@ -185,8 +185,8 @@ def test_other_reasons_are_kept_whole() -> None:
 
 def test_lack_of_space_is_one_problem() -> None:
     reasons = (
-        worded_in("node/status/report.py", "are left; add"), worded_in("node/status/free_space.py", "% full"),
-        worded_in("node/status/free_space.py", "stores need"), worded_in("core/status/disk_health.py", "stores need"),
+        worded_in("node/status/report.py", "are left; add"), worded_in("node/status/capacity.py", "% full"),
+        worded_in("node/status/capacity.py", "stores need"), worded_in("core/status/disk_health.py", "stores need"),
     )
     (issue,) = digest_of(HEALTHY._replace(reasons=reasons)).issues
     assert issue.what.startswith("2 is nearly full; the disks are") and "add a disk" in issue.do

@@ -17,7 +17,7 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
 from p2pfs.gateway.buckets.object_upload import ObjectUpload
-from p2pfs.gateway.s3.handlers import access_control, bucket_settings, list_versions, multipart, object_lock
+from p2pfs.gateway.s3.handlers import access_control, bucket_settings, list_objects, multipart, object_lock
 from p2pfs.s3_formats.error_codes import S3Error
 from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
 
@@ -73,7 +73,7 @@ def test_a_version_can_be_used_while_it_moves(node: LocalNode, is_promoted: bool
         assert "mine" not in [it.cid for it in node.history()]
 
     def listed(query: dict[str, str]) -> None:
-        page = cast(bytes, list_versions.listing(node.request("GET", {})).content).decode()
+        page = cast(bytes, list_objects.versions(node.request("GET", {})).content).decode()
         assert page.count(f"<VersionId>{query['versionId']}<") == page.count("<IsLatest>true") == 1
 
     for use in (hold, delete, listed):

@@ -24,7 +24,7 @@ from p2pfs.gateway.buckets.backend import Backend, version_row_keys
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, Outcome, delete_all
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
-from p2pfs.gateway.s3.handlers import list_versions as handlers_list_versions
+from p2pfs.gateway.s3.handlers import list_objects as handlers_list_versions
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.node.meta.proposer import BATCH_BYTES
 from p2pfs.s3_formats.error_codes import S3Error

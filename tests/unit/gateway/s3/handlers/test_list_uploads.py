@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from p2pfs.core.buckets.rows import UPLOAD, Object, next_upload_number, upload_id, upload_number
 from p2pfs.core.meta.ledger import RowKey
-from p2pfs.gateway.s3.handlers import list_uploads, multipart
+from p2pfs.gateway.s3.handlers import list_objects, multipart
 from p2pfs.gateway.s3.response import S3Response
 from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
 
@@ -34,7 +34,7 @@ def list_all(node: LocalNode, most: int) -> list[tuple[str, str]]:
     listed: list[tuple[str, str]] = []
     query = {"max-uploads": str(most)}
     while True:
-        page = parse(list_uploads.listing(node.request("GET", query)))
+        page = parse(list_objects.uploads(node.request("GET", query)))
         entries = [(it.findtext(NS + "Key", ""), it.findtext(NS + "UploadId", "")) for it in page.iter(NS + "Upload")]
         listed += entries
         if page.findtext(NS + "IsTruncated") == "false":

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs.core.buckets.rows import Object
-from p2pfs.gateway.s3.handlers import list_versions
+from p2pfs.gateway.s3.handlers import list_objects
 from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"
@@ -39,7 +39,7 @@ def fill(node: LocalNode, counts: dict[str, int]) -> dict[str, list[Object]]:
 
 def list_page(node: LocalNode, **query: str) -> ElementTree.Element:
     request = node.request("GET", {name.replace("_", "-"): text for name, text in query.items()})
-    return ElementTree.fromstring(cast(bytes, list_versions.listing(request).content))
+    return ElementTree.fromstring(cast(bytes, list_objects.versions(request).content))
 
 
 def page_entries(page: ElementTree.Element) -> list[tuple[str, ...]]:

@@ -12,9 +12,8 @@ from p2pfs import errors
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.mirror.omissions import Omissions
 from p2pfs.node.mirror.s3 import server as server_module
-from p2pfs.node.mirror.s3.bucket_settings import read_bucket
+from p2pfs.node.mirror.s3.bucket_settings import MinioAccount, read_bucket
 from p2pfs.node.mirror.s3.listing import Version
-from p2pfs.node.mirror.s3.minio_account import MinioAccount
 from p2pfs.node.mirror.s3.objects import SourceBucket
 from p2pfs.node.mirror.s3.server import MAX_THROTTLED, Failed, Server, SharedBackOff, retry_after_s
 
