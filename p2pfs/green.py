@@ -32,7 +32,6 @@ import gevent.lock
 import gevent.monkey
 import gevent.pool
 import gevent.queue
-import gevent.signal
 import gevent.socket
 import gevent.util
 

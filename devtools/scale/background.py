@@ -22,7 +22,8 @@ from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS, Candidate, Placement
 from p2pfs.core.repair.affected_shards import Conditions, duties
-from p2pfs.core.repair.block_decisions import LiveBlock, ShardView
+from p2pfs.core.repair.block_decisions import ShardView
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.store.blocks.live_index import LiveIndex
 from p2pfs.store.blocks.live_table import PARTITIONS, LiveTable
 from p2pfs.store.layout import INDEX

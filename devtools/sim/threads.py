@@ -9,7 +9,6 @@ from collections.abc import Callable
 from typing import Any
 
 import gevent
-import gevent.hub
 import greenlet
 
 from devtools.sim.delays import DELAYS

@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 from p2pfs.client.client import Client
 from p2pfs.client.reports import Facts, Status
-from p2pfs.core.advice import KIT_ADVICE
 from p2pfs.core.json_records import encode
+from p2pfs.core.problems import KIT_ADVICE
 from p2pfs.core.status.digest import digest
 from p2pfs.core.status.duplicate_members import RENAME_ADVICE
 from p2pfs.units import format_duration, format_size

@@ -1,9 +1,10 @@
-"""The state of a disk as nodes report it to each other and to clients."""
+"""A disk's state as nodes report it, and the fill levels for placement and repair (docs/internals/DISKS.md)."""
 
 from __future__ import annotations
 
 from typing import Annotated, NamedTuple
 
+from p2pfs.core.ipld.dagpb import MAX_BLOCK_BYTES
 from p2pfs.core.json_records import (
     REQUIRED,
     Count,
@@ -16,6 +17,7 @@ MAX_TEXT_CHARS = 512
 UNREADABLE_STATES = ("missing", "failed", "stalled", "starting")
 NO_WRITABLE_DISK = "no disk in [storage] disks accepts writes"
 """The fault of a member whose `data_dir` works. Members compare this text."""
+MAX_PRESSURE = 8
 
 
 def printable_text(text: str) -> str:
@@ -102,3 +104,38 @@ class DiskReport(NamedTuple):
 
 ReportedDisks = Annotated[tuple[DiskReport, ...], at_most(MAX_DISKS)]
 """The disks that one node reports."""
+
+
+class Fill(NamedTuple):
+    """The bytes that blocks take, and those that they may still take. Other programs' files are in neither."""
+
+    used: int
+    free: int
+
+    def _has_spare(self, share: float, blocks: int = 1) -> bool:
+        return self.free - blocks * MAX_BLOCK_BYTES >= share * (self.used + self.free)
+
+    @property
+    def is_half_empty(self) -> bool:
+        """Whether it can afford blocks that raise no guarantee."""
+        return self._has_spare(0.5)
+
+    @property
+    def is_short(self) -> bool:
+        """Whether surplus copies must go as soon as that is safe."""
+        return not self._has_spare(0.25)
+
+    def pressure(self, is_receiving: bool = False) -> int:
+        """Return 0 while a tenth is free, and 1 more for each halving of that, up to MAX_PRESSURE.
+
+        Blocks move to disks with less pressure. It is higher for a disk that is to receive one, so none moves back.
+        """
+        share, blocks = (0.15, 2) if is_receiving else (0.1, 1)
+        if self._has_spare(share, blocks):  # the usual case, for each block that is placed
+            return 0
+        return next((it for it in range(MAX_PRESSURE) if self._has_spare(share / 2**it, blocks)), MAX_PRESSURE)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether a block of the largest size does not fit."""
+        return self.free < MAX_BLOCK_BYTES

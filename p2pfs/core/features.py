@@ -1,4 +1,4 @@
-"""The features that a member of the last release lacks (CONTRIBUTING.md#compatibility).
+"""The oldest release that a node works with, and the features that it lacks (CONTRIBUTING.md#compatibility).
 
 Every node relays and saves a member's `version`, so the table answers without a request, also for members that are
 down.
@@ -16,6 +16,8 @@ from p2pfs import errors
 
 if TYPE_CHECKING:  # the client imports this module, and has no members
     from p2pfs.core.swim.member import Member
+_BEFORE = re.compile(r"0\.[0-8]\b")
+_SAME = re.compile(r"0\.9\b")
 
 
 @enum.unique
@@ -51,4 +53,22 @@ def explain_unknown_verb(error: errors.UnknownVerb) -> errors.UnknownVerb:
     verb = str(error).partition(" ")[0].strip("'")
     return errors.UnknownVerb(
         f"the node is of an older version, which does not know {verb} yet; upgrade it, or ask a newer one"
+    )
+
+
+def is_too_old(version: str) -> bool:
+    """Return whether a version number alone shows that a node is older than release 0.9.0."""
+    return _BEFORE.match(version) is not None
+
+
+def may_be_too_old(version: str) -> bool:
+    """Like `is_too_old`, and also true for 0.9: the builds before that release had its number already."""
+    return is_too_old(version) or _SAME.match(version) is not None
+
+
+def too_old_message(node: str) -> str:
+    """Return why a node is refused, and the upgrade step."""
+    return (
+        f"{node} runs a p2pfs older than release 0.9.0, which newer nodes refuse; stop all such nodes, upgrade them, "
+        "and start them again. Their data stays readable"
     )

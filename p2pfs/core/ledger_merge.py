@@ -12,8 +12,8 @@ from typing import Any, NamedTuple, Protocol
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
+from p2pfs.core.auth.key_format import KEY, KEY_KINDS, KEY_USE, RESTRICTED_KEY, is_restricted
 from p2pfs.core.auth.revocations import LOGOUT, REVOKED, WAS_REVOKED, access_key_id, revoked_key
-from p2pfs.core.auth.rights import WRITE_ONCE_ROLES
 from p2pfs.core.buckets import event_rules, events, object_lock
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_utf8, split_name
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION, is_foreign_id
@@ -24,16 +24,6 @@ from p2pfs.core.meta.ledger import ABSENT, GAP, INCIDENT, MAX_SEQ, MIN_VERSION, 
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim.revocation import ID
 
-KEY = "key"
-LIMITED_KEY = "limited-key"
-"""An access key with an expiry or several buckets. Older versions would ignore those limits, so they must not find it.
-"""
-RESTRICTED_KEY = "restricted-key"
-"""An access key with a prefix or the role `backup`, which the versions that know LIMITED_KEY must not find either."""
-KEY_USE = "key-use"
-"""When an access key was last used. In a backup, the key's own row has that time, as `used`."""
-KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
-"""The kinds of access keys. If an older version gave one name to several, the first one counts."""
 PIN = "pin"
 """The kind under which a backup or a mirror has a record of the catalog."""
 EXPORTED_KINDS = (BUCKET, *KEY_KINDS, REVOKED, *registry.ESCROW_KINDS, PARITY, OBJECT, VERSION)
@@ -121,11 +111,6 @@ def is_transient(kind: str) -> bool:
     """Return whether rows of this kind are specific to one cluster, so that an import skips them."""
     kinds = (UPLOAD, PART, INCIDENT, GAP, KEY_USE, LOGOUT, share_links.KIND, *events.KINDS)
     return kind in kinds or kind.startswith((ledger_conflicts.PREFIX, MIRROR))
-
-
-def is_restricted(key: dict[str, Any]) -> bool:
-    """Return whether an access key with this value is of the kind RESTRICTED_KEY."""
-    return bool(key.get("prefix")) or key.get("role") in WRITE_ONCE_ROLES
 
 
 def describe(row: Row) -> dict[str, str]:

@@ -10,7 +10,7 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.master_keys import key_text
-from p2pfs.core.master_keys.escrow import recovery_key
+from p2pfs.core.master_keys.escrow import kit_digest, recovery_key
 from p2pfs.core.master_keys.key_text import Key
 
 FORMAT = "p2pfs-recovery-kit"
@@ -52,7 +52,7 @@ class Kit:
               if text and name in ("alerts.webhooks", "alerts.command")),  # the disks have the other options
             *((it.material, f"the master key {it.name} version {it.version}") for it in self.master_keys),
         ]
-        return {digest_of(data): title for data, title in things}
+        return {kit_digest(data): title for data, title in things}
 
     def encode(self) -> bytes:
         """Return the content of the file."""
@@ -63,11 +63,6 @@ class Kit:
             "recovery_secret": base64.b64encode(self.recovery_secret).decode(),
         }
         return json.dumps(fields | {"sha256": _checksum(fields)}, indent=1).encode() + b"\n"
-
-
-def digest_of(secret: bytes) -> str:
-    """Return how a node remembers that a kit has this."""
-    return hashlib.sha256(FORMAT.encode() + secret).hexdigest()[:16]
 
 
 def parse(data: bytes) -> Kit:

@@ -16,8 +16,7 @@ from cryptography import x509
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.advice import Advice
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.net.pem import read_file
 from p2pfs.net.tls import load_pem
 from p2pfs.node import auto_https

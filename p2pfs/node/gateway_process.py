@@ -11,8 +11,7 @@ from typing import Literal
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.advice import Advice
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.net.listen import has_lost_address, listen_tcp
 from p2pfs.net.server import control_slots
 from p2pfs.node.gateway_child import COUNTS_FD, STAMP_FD, TICK_S, GatewayChild

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from p2pfs.core.auth.key_format import KEY_USE
 from p2pfs.core.buckets import events
 from p2pfs.core.buckets.rows import BUCKET
-from p2pfs.core.ledger_merge import KEY_USE
 from p2pfs.core.meta.ledger import MIRROR, Txn
 from p2pfs.store.meta.bucket_quotas import Quotas
 from p2pfs.store.meta.dead_links import DeadLinks

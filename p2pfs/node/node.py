@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
-from p2pfs.core.advice import KIT_ADVICE
+from p2pfs.core.problems import KIT_ADVICE
 from p2pfs.core.redundancy import parity_replicas
 from p2pfs.core.repair.audit_schedule import AuditWork
 from p2pfs.core.swim.member import Member, default_zone
@@ -19,6 +19,7 @@ from p2pfs.core.swim.revocation import Revocations
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
+from p2pfs.node import gateway_child
 from p2pfs.node.alerts.worker import AlertWorker
 from p2pfs.node.buckets.bucket_objects import Objects
 from p2pfs.node.buckets.lifecycle_worker import LifecycleWorker
@@ -265,7 +266,9 @@ class Node:
         self._certificates = CertificateWatcher(lambda: self.config, self.identity, self._gateways)
         gossip = Gossip(cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke)
         metadata_copy = MetadataCopyWorker(self._copier, self._disks, local, cluster)
-        revoker = Revoker(ledger, gossip, clock.confirmed_ms, metadata_copy.await_revocations)
+        revoker = Revoker(
+            ledger, gossip, clock.confirmed_ms, metadata_copy.await_revocations, gateway_child.outdate_caches
+        )
         reader = Reader(local, fetcher, own, paced)
         return Services(
             config=config,

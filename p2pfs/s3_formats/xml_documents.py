@@ -30,6 +30,7 @@ _CHECKSUMS = {row.element: name for name, row in ALGORITHMS.items()}
 
 # --- serialization -------------------------------------------------------------------------------------------------
 
+
 class RawXml(str):
     """A complete element that is written verbatim. Its creator must escape user input with `text`."""
 

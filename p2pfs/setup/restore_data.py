@@ -12,7 +12,7 @@ from pathlib import Path
 
 from p2pfs import errors
 from p2pfs.config import Config
-from p2pfs.core.ledger_merge import KEY_KINDS
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.master_keys.registry import VERSION_KIND, Registry
 from p2pfs.core.meta.ledger import Row
 from p2pfs.core.status.disk_health import Owner

@@ -14,6 +14,7 @@ from p2pfs import errors, ini
 from p2pfs.client.apply_file import read_declarations
 from p2pfs.config import ALL_OPTIONS, Config, list_syntax, load, new_secret
 from p2pfs.core.auth import key_format
+from p2pfs.core.auth.key_format import list_keys
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.buckets.rows import BucketInfo
 from p2pfs.core.buckets.transactions import write_bucket
@@ -21,7 +22,6 @@ from p2pfs.core.master_keys import key_text
 from p2pfs.core.meta.ledger import ABSENT
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.declarations import Applied
-from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.setup import minio_variables
 from p2pfs.setup.node_files import AUTHENTICATION_OPTIONS, NodeFiles, path_exists

@@ -37,9 +37,9 @@ from p2pfs.client.reports import (
     Status,
 )
 from p2pfs.client.rpc.calls import Tick
+from p2pfs.core.auth.key_format import list_keys
 from p2pfs.core.json_records import decode
 from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.crypt import is_link, without_key
 
 

@@ -19,6 +19,7 @@ from p2pfs.client.part_files import sync_folder
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.core import ledger_merge
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.branch import BlockLoader
@@ -74,7 +75,7 @@ def export(
         for _, path in folder.earlier_dumps() if verify else ():
             warnings += _verify_earlier(copier, path)
     return Exported(
-        folder.path, kinds[BUCKET], sum(kinds[it] for it in ledger_merge.KEY_KINDS),
+        folder.path, kinds[BUCKET], sum(kinds[it] for it in KEY_KINDS),
         kinds[OBJECT], kinds[VERSION], copier.new_blocks,
         copier.new_bytes, missing, *removed, warnings, master_keys=sorted(master_keys), pins=kinds[PIN],
         replaced_blocks=copier.replaced_blocks,

@@ -13,7 +13,7 @@ import re
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.swim.member import ADDRESS
+from p2pfs.core.protocol.arguments import ADDRESS
 
 PREFIX = "p2pfs-join-"
 VERSION = 1

@@ -5,9 +5,9 @@ docs/internals/TRUST.md#revocation has the design.
 
 from __future__ import annotations
 
+import base64
 import hashlib
 
-from p2pfs.core.auth.share_links import ID_BYTES, encode
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
 
 KEY_LEASE_S = 10.0
@@ -19,6 +19,8 @@ REVOKED = "revoked"
 LOGOUT = "logout"
 """The kind of the row that a cookie leaves until it would have expired."""
 WAS_REVOKED = "this access key was removed or changed since, and stays so; p2pfs-cli s3 key new makes another"
+ID_BYTES = 20
+"""The size of the ID of a token, a key or a link, as the revocation list accepts it."""
 
 
 def revoked_key(id: str) -> RowKey:
@@ -43,4 +45,9 @@ def access_key_id(key: Row) -> str:
 
 
 def _id_of(text: str) -> str:
-    return encode(hashlib.sha256(text.encode()).digest()[:ID_BYTES])
+    return encode_id(hashlib.sha256(text.encode()).digest()[:ID_BYTES])
+
+
+def encode_id(data: bytes) -> str:
+    """Encode 20 bytes as 32 characters."""
+    return base64.b32encode(data).decode().lower()

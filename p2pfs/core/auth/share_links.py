@@ -6,7 +6,6 @@ ledger alone does not reveal a link.
 
 from __future__ import annotations
 
-import base64
 import hmac
 import json
 import re
@@ -15,6 +14,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from p2pfs import errors
+from p2pfs.core.auth.revocations import encode_id
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.meta.ledger import Row
 
@@ -22,8 +22,6 @@ KIND = "share"
 URL_PREFIX = "/share/"
 PIN, NAMES, CONTENT, BUCKET = "pin", "names", "content", "bucket"
 """Where a link looks: in the newest pin of a name, among the pin names with a prefix, under a CID, or in a bucket."""
-ID_BYTES = 20
-"""As for tokens, so that the revocation list accepts the id."""
 MAX_PATH_CHARS = 4096
 _KEY_CONTEXT = b"p2pfs share link, version 1"
 _MAC_BYTES = 20
@@ -105,15 +103,10 @@ def signing_keys(cluster_keys: Sequence[bytes]) -> dict[str, bytes]:
     return {hmac.digest(key, b"id", "sha256")[:8].hex(): key for key in keys}
 
 
-def encode(data: bytes) -> str:
-    """Encode 20 bytes as 32 characters."""
-    return base64.b32encode(data).decode().lower()
-
-
 def secret_of(key: bytes, row: Row) -> str:
     """Return the secret of a row's link."""
     id = row.row_key.key
-    return id + encode(hmac.digest(key, f"{id} {row.value}".encode(), "sha256")[:_MAC_BYTES])
+    return id + encode_id(hmac.digest(key, f"{id} {row.value}".encode(), "sha256")[:_MAC_BYTES])
 
 
 def url_path(secret: str, target: Target) -> str:

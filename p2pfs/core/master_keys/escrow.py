@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import hashlib
 import hmac
 import itertools
 import re
@@ -48,3 +49,8 @@ def unwrap(escrow: Escrow, fingerprint: str, recovery_keys: Iterable[bytes]) -> 
             if fingerprint_of(material := keywrap.aes_key_unwrap(key, base64.b64decode(wrap))) == fingerprint:
                 return material
     return None
+
+
+def kit_digest(secret: bytes) -> str:
+    """Return how a node remembers that a kit has this."""
+    return hashlib.sha256(b"p2pfs-recovery-kit" + secret).hexdigest()[:16]

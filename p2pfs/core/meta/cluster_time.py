@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from p2pfs.core.advice import Advice
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.units import format_duration, format_time
 
 PRECISION_MS = 2000

@@ -8,8 +8,6 @@ from typing import Any, NamedTuple, TypeVar
 
 from p2pfs.core.meta.ledger import prefix_end
 
-MAX_VERSIONS = 1000
-"""Counting the versions of a name stops here."""
 MAX_WORK = 20_000
 """A page ends after this much work, in units of one name read."""
 LOOKUP_WORK = 10

@@ -9,9 +9,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 
-from p2pfs.core.advice import Advice, run
 from p2pfs.core.meta.ledger import GAP, Row, RowKey, value_of
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem, run
 from p2pfs.units import format_time
 
 ACCEPT_LOSS = run("ledger", "accept-loss", only_if="accept-loss")

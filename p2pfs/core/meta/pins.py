@@ -38,6 +38,8 @@ _ORIGIN = re.compile(r"[0-9A-Za-z._-]{1,128}")
 
 Key = tuple[CID, str]
 """A root CID and a name. A root may have several names, and a name may have referred to several roots."""
+MAX_VERSIONS = 1000
+"""Counting the versions of a name stops here."""
 
 
 class Pin(NamedTuple):

@@ -7,13 +7,14 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, BucketInfo, Object, dump_value
 from p2pfs.core.ledger_merge import PIN
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, RowKey, value_of
 from p2pfs.core.meta.pins import Pin, partition_of
 from p2pfs.core.mirror.records import PIN_GROUPS, distinct
 
-LEDGER_KINDS = (BUCKET, *ledger_merge.KEY_KINDS, *VERSION_KINDS)
+LEDGER_KINDS = (BUCKET, *KEY_KINDS, *VERSION_KINDS)
 """The kinds that a source shows."""
 REDUNDANCY_FIELDS = ("replicas", "coding")
 LOCAL_FIELDS = (*REDUNDANCY_FIELDS, "arrived", "since", "was", "confined_until")

@@ -10,6 +10,11 @@ from urllib.parse import quote, unquote_to_bytes
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
 
+ADDRESS = re.compile(
+    r"(?:\[[0-9A-Fa-f:.]{2,45}(?:%[0-9A-Za-z._-]{1,16})?\]|[0-9A-Za-z._-]{1,253}):([0-9]{1,5})"
+)
+"""HOST:PORT. The port's range must be checked separately."""
+
 
 def _decode_int(word: str) -> int:
     if not word.isascii() or not word.isdigit() or len(word) > 20:

@@ -11,24 +11,13 @@ from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, owners, target_replicas
+from p2pfs.core.repair.block_decisions import ShardView, owners, target_replicas
+from p2pfs.core.repair.live_block import LiveBlock, Proposal
 from p2pfs.core.stripes.decisions import Assessment, best_survival
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Location, Locations, Survival, fewest_fatal, survival_of, weakest
 from p2pfs.core.swim.member import Member
-
-
-class Proposal(NamedTuple):
-    """A copy that an audit or the rebalancer takes for surplus. The rule does not trust that."""
-
-    block: Multihash
-    disk: str = ""
-    """The id of the copy's disk. Empty if the block is to leave this node, with all its copies."""
-    kept: frozenset[str] = frozenset()
-    """The disks of this node on which the block is to stay."""
-    fresh: frozenset[str] = frozenset()
-    """Those of `kept` to which it was just copied."""
 
 
 class Hold(enum.Enum):

@@ -11,7 +11,6 @@ from collections.abc import Iterable, Sequence
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.json_records import (
     MAX_EXACT_INTEGER,
     at_most,
@@ -19,40 +18,16 @@ from p2pfs.core.json_records import (
 )
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
-from p2pfs.core.stripes.counts import StripeCounts
+from p2pfs.core.repair.shard_states import (
+    UNKNOWN,
+)
 
-UNKNOWN, EMPTY, HEALTHY, DEGRADED, SINGLE, UNAVAILABLE, LOST = "0123456"
-"""Shard states, from best to worst. A shard has the state of its worst block, or UNKNOWN if no responding node counts
-it.
-"""
 _SHARDS = re.compile(rb"[0-6]{%d}" % SHARDS)
 
 STEP_S = 10
 STEPS = 360
 _Sum = Annotated[int, between(0, MAX_EXACT_INTEGER - 1)]
 """The limit of exact integers in JavaScript."""
-
-
-def shard_state(counts: AuditCounts) -> str:
-    """Return a shard's state from the audit counts of its blocks."""
-    if counts.lost_blocks:
-        return LOST
-    if counts.silent_blocks:
-        return UNAVAILABLE
-    if counts.single_blocks:
-        return SINGLE
-    if counts.below_blocks:
-        return DEGRADED
-    return HEALTHY if counts.live_blocks else EMPTY
-
-
-def stripe_shard_state(counts: StripeCounts) -> str:
-    """Return a shard's state from the audit counts of its stripes."""
-    by_state = {
-        LOST: counts.lost, UNAVAILABLE: counts.unreachable, SINGLE: counts.at_risk, DEGRADED: counts.degraded,
-        HEALTHY: counts.stripes,
-    }
-    return max((state for state, count in by_state.items() if count), default=UNKNOWN)
 
 
 def parse_shards(body: bytes) -> str:

@@ -7,10 +7,9 @@ import shlex
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from p2pfs.core.advice import MAX_ARGUMENTS, Advice, run
 from p2pfs.core.disk_report import DiskReport
 from p2pfs.core.placement import copies_on_member
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import MAX_ARGUMENTS, Advice, Problem, run
 from p2pfs.core.swim.member import Member
 
 WRONG_OWNER = "owned by user "

@@ -5,8 +5,7 @@ from __future__ import annotations
 import collections
 from collections.abc import Iterable, Iterator
 
-from p2pfs.core.advice import Advice, run
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem, run
 from p2pfs.core.swim.member import Member
 
 RENAME_ADVICE = "give each its own [node] name and restart it; until then, name them by their ids"

@@ -5,14 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from p2pfs.core.advice import Advice, run
 from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.disk_report import NO_WRITABLE_DISK
 from p2pfs.core.problems import (
     VERDICTS,
+    Advice,
     DownMember,
     Problem,
     lost_problem,
+    run,
     worst_first,
 )
 from p2pfs.core.status.node_shortage import Shortage

@@ -6,11 +6,10 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from operator import itemgetter
 from typing import NamedTuple
 
-from p2pfs.core.advice import Advice
 from p2pfs.core.json_records import (
     Count,
 )
-from p2pfs.core.problems import DownMember, Problem, lost_problem
+from p2pfs.core.problems import Advice, DownMember, Problem, lost_problem
 from p2pfs.core.stripes.decisions import Assessment
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Survival, weakest

@@ -12,8 +12,7 @@ from collections.abc import Iterable
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.disk_report import MAX_DISKS
-from p2pfs.core.fill_level import Fill
+from p2pfs.core.disk_report import MAX_DISKS, Fill
 from p2pfs.core.json_records import (
     PRINTABLE,
     REQUIRED,
@@ -23,6 +22,7 @@ from p2pfs.core.json_records import (
     matches,
     satisfies,
 )
+from p2pfs.core.protocol.arguments import ADDRESS
 
 STATES = ("alive", "suspect", "dead", "left")
 """In order of increasing precedence within one incarnation."""
@@ -42,10 +42,6 @@ MAX_CAPACITY = 10_000.0
 READS_CUTS, ALLOWS_CUTS = 1, 2
 """A member allows cut leaves once it has given up the way back to 0.8, which could not read them."""
 ID = re.compile(r"[0-9A-Za-z._-]{1,128}")
-ADDRESS = re.compile(
-    r"(?:\[[0-9A-Fa-f:.]{2,45}(?:%[0-9A-Za-z._-]{1,16})?\]|[0-9A-Za-z._-]{1,253}):([0-9]{1,5})"
-)
-"""HOST:PORT. The port's range must be checked separately."""
 
 
 def _is_address(text: str) -> bool:

@@ -9,11 +9,10 @@ from p2pfs import errors
 from p2pfs.client.reports import AccessKey, NewAccessKey
 from p2pfs.config import is_loopback
 from p2pfs.core.auth import https_trust
-from p2pfs.core.auth.key_format import REGION
+from p2pfs.core.auth.key_format import REGION, list_keys
 from p2pfs.core.auth.rights import BACKUP, Right
 from p2pfs.core.buckets.names import is_bucket_name
 from p2pfs.core.json_records import decode
-from p2pfs.core.protocol.key_listing import list_keys
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Route
 
 

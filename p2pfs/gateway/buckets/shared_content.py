@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from p2pfs.core.buckets.rows import Object
-from p2pfs.core.content_coding import shared_coding
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.redundancy import Coding
+from p2pfs.core.redundancy import Coding, shared_coding
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 
 

@@ -15,10 +15,9 @@ from dataclasses import dataclass, field
 
 from p2pfs import errors, green, metrics
 from p2pfs.config import Config
-from p2pfs.core.advice import Advice
 from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.meta.ledger import Row, Txn
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.node.buckets.webhook_sender import Pending, Sent, WebhookSender
 from p2pfs.node.meta.ledger_bulk import all_rows
 from p2pfs.node.meta.proposer import Outcome, Proposer, check_outcome

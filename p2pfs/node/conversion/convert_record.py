@@ -9,10 +9,11 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.conversion import Protection, has_replicas, why_not_now
+from p2pfs.core.conversion import has_replicas, why_not_now
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.protection import Protection
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.repair.audit_schedule import SHORT_WALK_S
 from p2pfs.core.status.capacity import usable_bytes

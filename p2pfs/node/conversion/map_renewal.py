@@ -14,10 +14,11 @@ from operator import methodcaller
 
 from p2pfs import errors, green
 from p2pfs.core.buckets.rows import OBJECT, VERSION
-from p2pfs.core.conversion import Protection, why_not_now
+from p2pfs.core.conversion import why_not_now
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.meta.ledger import MAX_SEQ
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.protection import Protection
 from p2pfs.core.redundancy import Coding
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes import stripe_map

@@ -9,11 +9,12 @@ from dataclasses import dataclass, field
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.rows import OBJECT, VERSION
-from p2pfs.core.conversion import Backlog, Protection
+from p2pfs.core.conversion import Backlog
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.ledger import MIN_VERSION, RowKey, prefix_end
 from p2pfs.core.meta.pins import Key, Pin
+from p2pfs.core.protection import Protection
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.status.capacity import usable_bytes
 from p2pfs.core.stripes import stripe_map

@@ -7,7 +7,8 @@ import time
 from p2pfs import green
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK, MAX_SMALL
-from p2pfs.core.repair.removal import Hold, Proposal
+from p2pfs.core.repair.live_block import Proposal
+from p2pfs.core.repair.removal import Hold
 from p2pfs.node.repair.audit import Audit
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.transfer.local_store import LocalStore

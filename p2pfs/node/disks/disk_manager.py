@@ -16,7 +16,7 @@ from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.problems import Problem
 from p2pfs.core.redundancy import MAX_PARITY, parity_replicas
-from p2pfs.core.repair.block_decisions import CodedBlocks
+from p2pfs.core.repair.live_block import CodedBlocks
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.disks.block_mover import CONCURRENT_MOVES, MOVES_PER_ROUND, BlockMover
 from p2pfs.node.disks.reports import DiskReports

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from p2pfs import errors, green
-from p2pfs.core.advice import Advice
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.transfer.local_store import LocalStore
 from p2pfs.node.worker import Worker

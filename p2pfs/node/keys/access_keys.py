@@ -16,10 +16,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from p2pfs import errors
 from p2pfs.core.auth import sessions
-from p2pfs.core.auth.key_format import ACCESS_KEY
+from p2pfs.core.auth.key_format import ACCESS_KEY, KEY_KINDS, KEY_USE
 from p2pfs.core.auth.revocations import access_key_id, revoked_key
 from p2pfs.core.auth.rights import KEY_ROLES
-from p2pfs.core.ledger_merge import KEY_KINDS, KEY_USE
 from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
 from p2pfs.node.members.identity import Identity
 from p2pfs.node.meta.ledger_assembly import ReplicatedLedger

@@ -7,9 +7,17 @@ from collections.abc import Mapping
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.auth.key_format import ACCESS_KEY, ACCESS_KEY_RULE, SECRET_KEY, SECRET_KEY_RULE
+from p2pfs.core.auth.key_format import (
+    ACCESS_KEY,
+    ACCESS_KEY_RULE,
+    KEY,
+    LIMITED_KEY,
+    RESTRICTED_KEY,
+    SECRET_KEY,
+    SECRET_KEY_RULE,
+    is_restricted,
+)
 from p2pfs.core.buckets.names import SCHEME, is_bucket_name
-from p2pfs.core.ledger_merge import KEY, LIMITED_KEY, RESTRICTED_KEY, is_restricted
 from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey
 from p2pfs.terminal import is_text
 

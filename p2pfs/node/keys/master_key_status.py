@@ -6,11 +6,10 @@ import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 
 from p2pfs import errors
-from p2pfs.core.advice import KIT_ADVICE, Advice
 from p2pfs.core.disk_report import printable_text
 from p2pfs.core.master_keys.key_text import Key
 from p2pfs.core.master_keys.registry import Registry, Version
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import KIT_ADVICE, Advice, Problem
 from p2pfs.node.keys.keyring import KeyringState
 from p2pfs.node.keys.master_keys import RESTORE_ADVICE, MasterKeys, Use
 

@@ -9,8 +9,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from p2pfs.config import Config, new_secret
-from p2pfs.core.master_keys.escrow import recovery_key
-from p2pfs.core.recovery_kit import digest_of
+from p2pfs.core.master_keys.escrow import kit_digest, recovery_key
 from p2pfs.node.members import fallback_secret
 from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
 from p2pfs.node.transfer.local_store import LocalStore
@@ -102,7 +101,7 @@ class RecoveryKeys:
     def in_kit(self) -> list[bytes]:
         """Return those of `for_wrapping` that the last kit has."""
         saved = self.last_kit() or ()
-        return [recovery_key(it) for it in self.secrets() if digest_of(it) in saved]
+        return [recovery_key(it) for it in self.secrets() if kit_digest(it) in saved]
 
     def last_kit(self) -> set[str] | None:
         """Return the digests of the last kit's contents, or None if the node knows of none."""

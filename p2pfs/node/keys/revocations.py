@@ -18,7 +18,6 @@ from p2pfs.core.features import Feature, lacking
 from p2pfs.core.meta.ledger import MAX_ROWS, RowKey, Txn
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim.revocation import MAX_IDS
-from p2pfs.node import gateway_child
 from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
 from p2pfs.node.members.gossip import Gossip
 from p2pfs.node.members.peer_client import PeerClient
@@ -46,8 +45,8 @@ class Leases:
     A lease begins with a linearizable read, so a gateway that is cut off gets no new one.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
-        self._cluster = cluster
+    def __init__(self, cluster: Cluster, outdate_caches: Callable[[], None]) -> None:
+        self._cluster, self._outdate_caches = cluster, outdate_caches
         self._readers: dict[str, float] = {}
 
     def note_reader(self, id: str) -> None:
@@ -56,7 +55,7 @@ class Leases:
 
     def end_own(self) -> list[str]:
         """End the leases of this node's gateways, even of hung ones, and return the nodes that may have others."""
-        gateway_child.outdate_caches()
+        self._outdate_caches()
         since_s = since_boot_s() - KEY_LEASE_S * CLOCK_RATE_MARGIN
         self._readers = {id: at_s for id, at_s in self._readers.items() if at_s > since_s}
         return sorted({*self._readers, *(member.id for member in self._cluster.members())})
@@ -81,14 +80,17 @@ class Revoker:
 
     def __init__(
         self, ledger: ReplicatedLedger, gossip: Gossip, confirmed_ms: Callable[[], int | None],
-        await_disks: Callable[[], None],
+        await_disks: Callable[[], None], outdate_caches: Callable[[], None],
     ) -> None:
-        """`await_disks` returns once the copies of the metadata have the revocation list."""
+        """`await_disks` returns once the copies of the metadata have the revocation list.
+
+        `outdate_caches` makes this node's gateways forget what they have cached.
+        """
         self._raft_node, self._proposer, self._raft_cluster = ledger.raft_node, ledger.proposer, ledger.raft_cluster
         self._gossip, self._cluster = gossip, gossip.cluster
         self._confirmed_ms, self._await_disks = confirmed_ms, await_disks
         self._listed = gossip.cluster.membership.revoked
-        self.leases = Leases(gossip.cluster)
+        self.leases = Leases(gossip.cluster, outdate_caches)
         self._born_in_outage: dict[str, tuple[int, float]] = {}
         """The Raft term and the time at which each such token was made."""
 

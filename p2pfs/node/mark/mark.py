@@ -17,7 +17,7 @@ from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.cid import CID, LEAF_CODECS
 from p2pfs.core.ipld.multihash import IDENTITY, Multihash, digest_of
 from p2pfs.core.meta.pins import Pin
-from p2pfs.core.repair.block_decisions import LiveBlock, new_live_block
+from p2pfs.core.repair.live_block import LiveBlock, new_live_block
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe

@@ -13,10 +13,9 @@ from collections.abc import Callable, Iterable
 
 from p2pfs import errors, green
 from p2pfs.core import placement
-from p2pfs.core.advice import Advice
+from p2pfs.core.features import too_old_message
 from p2pfs.core.meta import hlc
-from p2pfs.core.oldest_release import too_old_message
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.core.protocol import wire
 from p2pfs.core.swim import revocation
 from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_from_wire, gossip_to_wire

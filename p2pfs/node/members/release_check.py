@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.oldest_release import is_too_old, may_be_too_old, too_old_message
+from p2pfs.core.features import is_too_old, may_be_too_old, too_old_message
 from p2pfs.core.swim.member import Member
 from p2pfs.node.members.handshake import Hello
 from p2pfs.node.members.peer_client import CONNECT_S

@@ -10,10 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.advice import MAX_ADVICE, Advice, run
 from p2pfs.core.meta.ledger import Txn
 from p2pfs.core.meta.ledger_gaps import ACCEPT_LOSS, gap_problem
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import MAX_ADVICE, Advice, Problem, run
 from p2pfs.core.raft.group_view import RaftStatus
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import PeerClient

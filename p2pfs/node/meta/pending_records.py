@@ -9,9 +9,10 @@ from typing import NamedTuple
 
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import OBJECT, VERSION
-from p2pfs.core.conversion import Backlog, Protection
+from p2pfs.core.conversion import Backlog
 from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
 from p2pfs.core.meta.pins import PARTITIONS, Pin
+from p2pfs.core.protection import Protection
 from p2pfs.node.meta import pin_versions
 from p2pfs.node.meta.gc_roots import rows_as_pins
 from p2pfs.node.meta.proposer import Proposer

@@ -12,12 +12,11 @@ from pathlib import Path
 from typing import Annotated, Any, NamedTuple, ParamSpec, TypeVar
 
 from p2pfs import errors, green, metrics
-from p2pfs.core.advice import Advice
-from p2pfs.core.conversion import Protection
 from p2pfs.core.json_records import at_most, between
 from p2pfs.core.meta import hlc, pins
 from p2pfs.core.meta.pins import MAX_COUNT, Pin
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
+from p2pfs.core.protection import Protection
 from p2pfs.core.protocol import wire
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.swim.member import MemberId

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.batcher import Batcher
 from p2pfs.core.meta.pins import Pin
 from p2pfs.store.meta.catalog_dump import pin_line
-from p2pfs.store.metadata_copy.tail import LedgerChange
 
 SYNC_TIMEOUT_S = 90.0
 """Longer than disks take to spin up, or to be found stalled one after another."""
@@ -55,3 +55,11 @@ class TailWriter:
             del self._pins[: len(pins)], self._ledger[: len(changes)]
             self.syncs += 1
         return waiters
+
+
+class LedgerChange(NamedTuple):
+    """One step of the ledger."""
+
+    seq: int
+    lines: str
+    """Its rows and its checkpoint, as in `ledger.jsonl`."""

@@ -9,13 +9,13 @@ from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter
 
 from p2pfs import errors
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
-from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld import dag
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import code_of, digest_of, matches
-from p2pfs.core.ledger_merge import KEY_KINDS, PIN, content_cid
+from p2pfs.core.ledger_merge import PIN, content_cid
 from p2pfs.core.master_keys.registry import ESCROW_KINDS, with_wrapped_keys
 from p2pfs.core.master_keys.wrapping import FINGERPRINT
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
@@ -24,7 +24,7 @@ from p2pfs.core.mirror.messages import FRAME, MAX_PULLED, PAGE_ROWS, Coverage
 from p2pfs.core.mirror.records import PIN_GROUPS, distinct
 from p2pfs.core.mirror.source_rows import LEDGER_KINDS, checked, is_same
 from p2pfs.core.protocol import block_batch, wire
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.redundancy import Redundancy, redundancy_fields
 from p2pfs.net.client_connection import ResponseStream
 from p2pfs.node.content.redundancy_policy import bucket_policies
 from p2pfs.node.mirror.cluster_link import CONNECTIONS, ClusterLink

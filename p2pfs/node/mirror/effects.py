@@ -13,13 +13,14 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
 from typing import Any
 
+from p2pfs.core.auth.key_format import KEY, KEY_KINDS
 from p2pfs.core.auth.revocations import access_key_id
 from p2pfs.core.buckets import object_lock
 from p2pfs.core.buckets.lifecycle import Rule, active_rules, due_versions, is_filtered, removes_noncurrent
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, dump_value, object_of
 from p2pfs.core.disk_report import printable_text
-from p2pfs.core.ledger_merge import KEY, KEY_KINDS, PIN
+from p2pfs.core.ledger_merge import PIN
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.mirror import history
 from p2pfs.core.mirror.history import Span

@@ -6,8 +6,9 @@ import itertools
 from collections.abc import Iterable, Sequence
 
 from p2pfs import errors
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.buckets.rows import dump_value
-from p2pfs.core.ledger_merge import KEY_KINDS, PIN
+from p2pfs.core.ledger_merge import PIN
 from p2pfs.core.master_keys.registry import ESCROW_KINDS
 from p2pfs.core.meta.ledger import MIRROR, Row, RowKey, Txn, value_of, weight
 from p2pfs.core.mirror.messages import PAGE_BYTES, PAGE_ROWS, Coverage, Cursor, Page

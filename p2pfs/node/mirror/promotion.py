@@ -6,11 +6,12 @@ import contextlib
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.auth.revocations import access_key_id
 from p2pfs.core.buckets.read_only import claim_key
 from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
 from p2pfs.core.disk_report import printable_text
-from p2pfs.core.ledger_merge import KEY_KINDS, NOT_APPLIED, PIN, UNCHANGED
+from p2pfs.core.ledger_merge import NOT_APPLIED, PIN, UNCHANGED
 from p2pfs.core.master_keys.registry import bucket_key_name, with_wrapped_keys
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, FINGERPRINT
 from p2pfs.core.meta.ledger import MAX_SEQ, Row, value_of

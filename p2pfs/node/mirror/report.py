@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 
 from p2pfs import errors, metrics
 from p2pfs.core import ledger_merge
-from p2pfs.core.advice import Advice
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.buckets.names import SCHEME, split_name
 from p2pfs.core.buckets.rows import BUCKET
 from p2pfs.core.disk_report import printable_text
@@ -18,7 +18,7 @@ from p2pfs.core.mirror import history
 from p2pfs.core.mirror.messages import MAX_ONLY, MAX_ONLY_CHARS, Coverage
 from p2pfs.core.mirror.records import FOLLOWER, RETAINED, Follower, load_record
 from p2pfs.core.mirror.reports import MirroredBy, MirrorEntry, MirrorState
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.node.meta.ledger_bulk import all_rows
 from p2pfs.node.mirror.source import Source
 from p2pfs.node.mirror.view import MirrorView, as_of_text
@@ -136,7 +136,7 @@ def failed_entries(view: MirrorView) -> Iterator[MirrorEntry]:
 
 def copied_entries(view: MirrorView) -> Iterator[MirrorEntry]:
     """Yield the buckets, access keys and pins."""
-    groups = [(kind, "") for kind in (BUCKET, *ledger_merge.KEY_KINDS)] + [(PIN, it) for _, it in view.groups(PIN)]
+    groups = [(kind, "") for kind in (BUCKET, *KEY_KINDS)] + [(PIN, it) for _, it in view.groups(PIN)]
     return (entry("copied", row) for group in groups for row in view.scan(*group))
 
 

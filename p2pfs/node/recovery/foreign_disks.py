@@ -12,7 +12,7 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.protocol import wire
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.net.server import Session
 from p2pfs.node.mark.mark import PAGE, Marker
 from p2pfs.node.members.peer_client import HAVE_BATCH

@@ -16,14 +16,13 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.advice import Advice
 from p2pfs.core.buckets.encryption import is_managed
 from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.buckets.rows import VERSION_KINDS, Object, bucket_row_key, dump_value, object_of
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import Scope
 from p2pfs.core.meta.ledger import MIN_VERSION, MIRRORED, Row, RowKey, Txn, value_of
-from p2pfs.core.problems import OBJECTS_FOLLOW, Problem
+from p2pfs.core.problems import OBJECTS_FOLLOW, Advice, Problem
 from p2pfs.crypt import part_binding
 from p2pfs.crypt.encrypted_content import Chunk, EncryptedContent, Stream
 from p2pfs.crypt.segments import HEADER_BYTES, ciphertext_size

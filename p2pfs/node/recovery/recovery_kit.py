@@ -7,8 +7,9 @@ from pathlib import Path
 
 from p2pfs import errors
 from p2pfs.config import Config
+from p2pfs.core.master_keys.escrow import kit_digest
 from p2pfs.core.master_keys.key_text import Key
-from p2pfs.core.recovery_kit import Kit, digest_of
+from p2pfs.core.recovery_kit import Kit
 from p2pfs.node.keys.master_key_status import mark_exported
 from p2pfs.node.keys.recovery_keys import configured_secrets
 from p2pfs.node.members.fallback_secret import load_own_secret
@@ -24,7 +25,7 @@ def note_saved(services: Services, digests: set[str]) -> None:
     keys = services.master_keys
     with contextlib.suppress(errors.NoSpace, errors.Unreachable, errors.DeadlinePassed, errors.Unready):
         keys.recovery.note_kit(digests)  # or else only the remarks stay
-        if saved := {it for it, key in keys.keyring.keys.items() if digest_of(key.material) in digests}:
+        if saved := {it for it, key in keys.keyring.keys.items() if kit_digest(key.material) in digests}:
             mark_exported(keys, saved)
 
 

@@ -10,12 +10,11 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.content_coding import coding_of, redundancy_fields
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ledger_merge import content_cid
 from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, value_of
 from p2pfs.core.protocol import wire
-from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.redundancy import Coding, Redundancy, coding_of, redundancy_fields
 from p2pfs.node.services import Services
 
 

@@ -7,15 +7,15 @@ from dataclasses import dataclass
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.auth.revocations import KEY_LEASE_S, LOGOUT, REVOKED, WAS_REVOKED, access_key_id
 from p2pfs.core.buckets import events
 from p2pfs.core.buckets.rows import BUCKET, BUCKET_TTL_S, PARITY
-from p2pfs.core.content_coding import coding_of
 from p2pfs.core.ledger_merge import KEPT, MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
 from p2pfs.core.master_keys import registry, wrapping
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import ABSENT, FULL, MIRRORED, Row, RowKey, Txn, value_of
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.core.redundancy import Redundancy, coding_of
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.redundancy_policy import bucket_policies, check_setting
 from p2pfs.node.meta.ledger_bulk import retry, submit
@@ -96,7 +96,7 @@ class Restorer:
         try:
             if item.removed_seq is None:
                 ledger_merge.check(item.row)
-                if item.row.row_key.kind in ledger_merge.KEY_KINDS:
+                if item.row.row_key.kind in KEY_KINDS:
                     if self._services.revoker.is_revoked(access_key_id(item.row)):
                         item.outcome, item.reason = KEPT, WAS_REVOKED
                     else:
@@ -205,7 +205,7 @@ def _outdated_lease_s(item: RestoreItem) -> float:
     kind, has_replaced = item.row.row_key.kind, item.outcome in (ledger_merge.REPLACED, ledger_merge.REMOVED)
     if kind in (REVOKED, LOGOUT):
         return KEY_LEASE_S * (item.outcome == ledger_merge.RESTORED)
-    return has_replaced * (KEY_LEASE_S if kind in ledger_merge.KEY_KINDS else BUCKET_TTL_S * (kind == BUCKET))
+    return has_replaced * (KEY_LEASE_S if kind in KEY_KINDS else BUCKET_TTL_S * (kind == BUCKET))
 
 
 def _stage(row: Row) -> int:

@@ -30,7 +30,7 @@ from p2pfs.core.repair.audit_schedule import (
     Verification,
     WalkHistory,
 )
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.core.stripes.counts import StripeCounts
 from p2pfs.node.members.own_disks import layout_of, present_disks
 from p2pfs.node.meta.anti_entropy import AntiEntropy

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import BASELINE_S, AuditWork
-from p2pfs.core.repair.block_decisions import CodedBlocks
+from p2pfs.core.repair.live_block import CodedBlocks
 from p2pfs.node.members.own_disks import has_all_members, layout_of
 from p2pfs.node.repair.backlog import Backlog
 from p2pfs.node.repair.disk_diff import DiskDiff

@@ -19,9 +19,10 @@ from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.affected_shards import Conditions
-from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock, ShardView, is_counter
-from p2pfs.core.repair.removal import Hold, Proposal
-from p2pfs.core.status.dashboard_stats import EMPTY, UNKNOWN
+from p2pfs.core.repair.block_decisions import ShardView, is_counter
+from p2pfs.core.repair.live_block import CodedBlocks, LiveBlock, Proposal
+from p2pfs.core.repair.removal import Hold
+from p2pfs.core.repair.shard_states import EMPTY, UNKNOWN
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.own_disks import PresentDisks
 from p2pfs.node.repair.audit_report import AuditReport

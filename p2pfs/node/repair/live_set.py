@@ -18,7 +18,7 @@ from p2pfs.core.ipld.cid import CID
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.meta.pins import Key, Pin
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.block_decisions import CodedBlocks, LiveBlock
+from p2pfs.core.repair.live_block import CodedBlocks, LiveBlock
 from p2pfs.node.mark.mark import PAGE, Marker
 from p2pfs.node.mark.walk import Walks
 from p2pfs.node.mark.walk_checks import WalkChecks

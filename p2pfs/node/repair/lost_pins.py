@@ -13,7 +13,7 @@ from p2pfs import green
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.repair.audit_schedule import PAUSE_FACTOR
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.node.mark.mark import Marker
 from p2pfs.node.meta.gc_roots import GcRoots

@@ -14,8 +14,9 @@ from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.multihash import Multihash, digest_of
-from p2pfs.core.repair.block_decisions import LiveBlock, owners
-from p2pfs.core.repair.removal import Found, Hold, Proposal, View, may_collect, why_keep
+from p2pfs.core.repair.block_decisions import owners
+from p2pfs.core.repair.live_block import LiveBlock, Proposal
+from p2pfs.core.repair.removal import Found, Hold, View, may_collect, why_keep
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.stripes.survival import Locations

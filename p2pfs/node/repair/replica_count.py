@@ -12,8 +12,9 @@ from p2pfs import errors
 from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, count_group, owners, target_replicas
-from p2pfs.core.repair.removal import Proposal, View
+from p2pfs.core.repair.block_decisions import ShardView, count_group, owners, target_replicas
+from p2pfs.core.repair.live_block import LiveBlock, Proposal
+from p2pfs.core.repair.removal import View
 from p2pfs.node.members.cluster_view import Cluster
 from p2pfs.node.members.peer_client import HAVE_BATCH
 from p2pfs.node.transfer.have_queries import query_have

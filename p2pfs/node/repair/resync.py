@@ -11,7 +11,7 @@ from collections.abc import Callable
 from p2pfs import errors, green, metrics
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.node.repair.resync_queue import MAX_TRACKED_BLOCKS, ResyncQueue
 from p2pfs.node.transfer.buffers import SMALL, BufferPool
 from p2pfs.node.transfer.fetch_block import Fetcher

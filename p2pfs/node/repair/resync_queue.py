@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 
 MAX_TRACKED_BLOCKS = 50_000
 """The most blocks to track individually, about 15 MB. Further blocks are only counted until these are done."""

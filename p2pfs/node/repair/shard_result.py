@@ -10,8 +10,9 @@ from typing import Any
 from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.repair.affected_shards import Conditions, duties
-from p2pfs.core.repair.block_decisions import LiveBlock, ShardView, is_counter
-from p2pfs.core.status.dashboard_stats import EMPTY, UNKNOWN, shard_state
+from p2pfs.core.repair.block_decisions import ShardView, is_counter
+from p2pfs.core.repair.live_block import LiveBlock
+from p2pfs.core.repair.shard_states import EMPTY, UNKNOWN, shard_state
 from p2pfs.node.members.own_disks import PresentDisks
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.store.blocks.compare_shard import Comparison, checksum

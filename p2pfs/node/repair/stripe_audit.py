@@ -22,7 +22,7 @@ from p2pfs.config import Config
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.repair.audit_schedule import BASELINE_S, PAUSE_FACTOR, RECHECK_S
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.core.repair.rate_limit import pause_after
 from p2pfs.core.stripes.counts import StripeCounts, total_counts
 from p2pfs.core.stripes.placement import Topology

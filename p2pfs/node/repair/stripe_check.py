@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from p2pfs.core.ipld.multihash import shard_of
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.core.stripes.counts import count_stripe
 from p2pfs.core.stripes.decisions import Assessment, assess
 from p2pfs.core.stripes.placement import Host, Topology

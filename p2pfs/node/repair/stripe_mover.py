@@ -9,7 +9,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.removal import Hold, Proposal
+from p2pfs.core.repair.live_block import Proposal
+from p2pfs.core.repair.removal import Hold
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.placement import Topology, place
 from p2pfs.core.stripes.stripe import Stripe

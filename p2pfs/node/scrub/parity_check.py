@@ -8,9 +8,8 @@ import random
 from collections.abc import Callable
 
 from p2pfs import errors
-from p2pfs.core.advice import Advice
 from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.stripes.components import StripeStore
 from p2pfs.node.stripes.rebuild import Blocks, gather, rebuild

@@ -9,11 +9,10 @@ from functools import partial
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import green
-from p2pfs.core.advice import Advice
 from p2pfs.core.disk_report import DiskReport, Inodes, ReportedDisks
 from p2pfs.core.json_records import between, encode
 from p2pfs.core.placement import copies_on_member
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.core.protocol import wire
 from p2pfs.core.redundancy import Redundancy
 from p2pfs.core.status.capacity import Layout, NodeSpace, fill_level, repair_level, usable_bytes, write_replicas

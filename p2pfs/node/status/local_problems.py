@@ -9,9 +9,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from p2pfs import green
-from p2pfs.core.advice import Advice, run
 from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.problems import Problem, limit_problems
+from p2pfs.core.problems import Advice, Problem, limit_problems, run
 from p2pfs.core.status.duplicate_members import duplicate_problems
 from p2pfs.core.swim.member import Member
 from p2pfs.node.gateway_process import GatewaySupervisor

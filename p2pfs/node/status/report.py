@@ -7,10 +7,9 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from p2pfs.core.advice import Advice
+from p2pfs.core.features import too_old_message
 from p2pfs.core.json_records import encode
-from p2pfs.core.oldest_release import too_old_message
-from p2pfs.core.problems import Problem
+from p2pfs.core.problems import Advice, Problem
 from p2pfs.core.status.node_shortage import Shortage, find_shortage
 from p2pfs.node.mirror.report import mirror_states, mirrored_by
 from p2pfs.node.services import Services

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any
 
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.core.stripes.counts import StripeCounts, total_counts
 from p2pfs.core.stripes.survival import Survival
 from p2pfs.node.members.own_disks import PresentDisks

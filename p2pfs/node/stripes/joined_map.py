@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from p2pfs.core.content_coding import shared_coding
 from p2pfs.core.ipld.balanced import Block
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.redundancy import Coding, Redundancy, shared_coding
 from p2pfs.core.stripes.stripe_map import MapBuilder
 from p2pfs.node.transfer.ingest import Ingest
 

@@ -19,7 +19,7 @@ from p2pfs.core.meta.ledger import Row
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.redundancy import Coding
-from p2pfs.core.repair.block_decisions import CodedBlocks
+from p2pfs.core.repair.live_block import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.node.stripes.local_stripes import LocalStripes
 from p2pfs.node.transfer.fetch_block import Fetcher

@@ -13,7 +13,8 @@ from typing import NamedTuple, Protocol
 from xxhash import xxh3_64_intdigest
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.block_decisions import AuditAction, LiveBlock, ShardView, decide
+from p2pfs.core.repair.block_decisions import AuditAction, ShardView, decide
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.store.blocks.store_interface import BlockStat, BlockStore
 
 

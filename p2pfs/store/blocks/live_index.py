@@ -18,7 +18,7 @@ from xxhash import xxh3_64_intdigest
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.store import baseline
 from p2pfs.store.blocks.live_table import by_block, pack, unpack
 from p2pfs.store.sqlite_cache import SqliteCache, execute_rows, select_keys

@@ -26,7 +26,7 @@ import xxhash
 
 from p2pfs.core.ipld.multihash import Multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.block_decisions import LiveBlock, new_live_block
+from p2pfs.core.repair.live_block import LiveBlock, new_live_block
 from p2pfs.store.datadir import write_all
 
 PARTITIONS = 256

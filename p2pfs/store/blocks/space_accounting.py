@@ -17,8 +17,7 @@ from collections.abc import Callable, Iterable
 from typing import NoReturn
 
 from p2pfs import errors
-from p2pfs.core.disk_report import Inodes
-from p2pfs.core.fill_level import Fill
+from p2pfs.core.disk_report import Fill, Inodes
 from p2pfs.core.placement import SHARDS
 from p2pfs.store.blocks.block_locks import BlockLocks
 from p2pfs.store.blocks.store_interface import Usage

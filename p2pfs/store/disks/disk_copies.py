@@ -16,7 +16,7 @@ from typing import NamedTuple, TypeVar
 from p2pfs import errors, metrics
 from p2pfs.core.ipld.multihash import Multihash
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.removal import Proposal
+from p2pfs.core.repair.live_block import Proposal
 from p2pfs.store.blocks.direct_io import AlignedCopies, SpareBuffers
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.store_interface import BlockStat, PutResult

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Container, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.fill_level import Fill
+from p2pfs.core.disk_report import Fill
 from p2pfs.core.placement import Candidate, Placement
 from p2pfs.store import layout
 from p2pfs.store.blocks.disk_store import DiskStore

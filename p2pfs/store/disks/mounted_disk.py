@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.fill_level import Fill
+from p2pfs.core.disk_report import Fill
 from p2pfs.store import layout
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.mount_check import MountCheck

@@ -12,7 +12,7 @@ from typing import NamedTuple, Protocol
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.removal import Proposal
+from p2pfs.core.repair.live_block import Proposal
 from p2pfs.store.blocks.store_interface import BlockStat
 from p2pfs.store.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.store.disks.disk_copies import (

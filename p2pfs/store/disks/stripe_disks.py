@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.repair.removal import Proposal
+from p2pfs.core.repair.live_block import Proposal
 from p2pfs.store.age_clock import stamp_ns
 from p2pfs.store.blocks.direct_io import SpareBuffers
 from p2pfs.store.blocks.disk_store import DiskStore

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.conversion import Protection
 from p2pfs.core.meta.hlc import ms_of, stamp_of
 from p2pfs.core.meta.pins import PARTITIONS, Pin, is_purgeable, partition_of, record_digest, supersedes
+from p2pfs.core.protection import Protection
 from p2pfs.store.datadir import disk_errors
 from p2pfs.store.device_reads import DatabaseEvictor
 from p2pfs.store.meta.catalog_dump import CatalogJournal, current_state, read_snapshot

@@ -16,10 +16,9 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.folder_scan import MAX_VERSIONS
 from p2pfs.core.meta.hlc import stamp_of
 from p2pfs.core.meta.pin_notes import PinNotes
-from p2pfs.core.meta.pins import DIGEST_BYTES, Key, Pin, partition_of, record_digest
+from p2pfs.core.meta.pins import DIGEST_BYTES, MAX_VERSIONS, Key, Pin, partition_of, record_digest
 from p2pfs.core.redundancy import Coding
 from p2pfs.store.meta.catalog_schema import IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, SQLITE_ERRORS, catalog_error
 from p2pfs.store.sqlite_transaction import transaction

@@ -13,13 +13,12 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.content_coding import coding_of
 from p2pfs.core.meta.claims import Claims
 from p2pfs.core.meta.ledger import MIN_VERSION, TOO_LARGE, Row, RowKey, Txn, weight
 from p2pfs.core.meta.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.core.raft.log import AppliedState
 from p2pfs.core.raft.messages import MAX_BODY_BYTES
-from p2pfs.core.redundancy import Coding
+from p2pfs.core.redundancy import Coding, coding_of
 from p2pfs.store import age_clock
 from p2pfs.store.meta import ledger_schema as schema
 from p2pfs.store.meta.ledger_reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values

@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.meta.version_refs import ENDING_BYTES
 from p2pfs.store.meta.catalog_reader import CatalogReader
@@ -16,7 +15,7 @@ MAX_DATED_VERSIONS = 100_000
 _STATES = ("NOT removed", "removed")
 _DAY = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]"
 _SNAPSHOT_DATE = f"{_DAY}T[0-9][0-9][0-9][0-9][0-9][0-9]Z"
-_NO_OBJECT = f"name NOT GLOB '{SCHEME}*'"
+_NO_OBJECT = "name NOT GLOB 's3://*'"
 """Leaves out old pins with the names of objects, which a bucket's policy may hide."""
 
 

@@ -14,6 +14,7 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 
 from p2pfs import errors
+from p2pfs.node.meta.tail_writer import LedgerChange
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.disks.disk_queue import DiskStalled, Job
 from p2pfs.store.disks.disk_set import DiskSet
@@ -22,7 +23,7 @@ from p2pfs.store.disks.registry import ACTIVE
 from p2pfs.store.meta import clock_file
 from p2pfs.store.metadata_copy.disk_copy import COPIES, JOURNALS, LARGE_BYTES, SMALL_FILES, MetadataCopy, Source
 from p2pfs.store.metadata_copy.rollback_guard import RollbackGuard
-from p2pfs.store.metadata_copy.tail import Batch, LedgerChange
+from p2pfs.store.metadata_copy.tail import Batch
 
 log = logging.getLogger(__name__)
 

@@ -20,6 +20,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.core.json_records import encode
 from p2pfs.core.protocol import wire
+from p2pfs.node.meta.tail_writer import LedgerChange
 from p2pfs.store.datadir import make_folder, sync_folder
 from p2pfs.store.json_checksum import add_checksum, has_valid_checksum
 
@@ -27,14 +28,6 @@ FILES = ("tail.0", "tail.1")
 FILE_BYTES = 256 * 1024
 """A file is created with this size, and grows if the copy falls further behind."""
 MAX_IDLE_BYTES = 16 * 1024 * 1024
-
-
-class LedgerChange(NamedTuple):
-    """One step of the ledger."""
-
-    seq: int
-    lines: str
-    """Its rows and its checkpoint, as in `ledger.jsonl`."""
 
 
 class Batch(NamedTuple):

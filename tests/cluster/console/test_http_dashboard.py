@@ -18,7 +18,7 @@ import pytest
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import Client
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.status.dashboard_stats import HEALTHY, UNKNOWN
+from p2pfs.core.repair.shard_states import HEALTHY, UNKNOWN
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.web.console_pages import FOLDER, PAGES, console_address
 from tests.cluster.http.api_client import Api

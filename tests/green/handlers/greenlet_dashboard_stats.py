@@ -11,8 +11,9 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
+from p2pfs.core.repair.shard_states import HEALTHY, UNKNOWN
 from p2pfs.core.status import dashboard_stats
-from p2pfs.core.status.dashboard_stats import HEALTHY, UNKNOWN, TrafficSample
+from p2pfs.core.status.dashboard_stats import TrafficSample
 from p2pfs.node.handlers.admin import status
 from p2pfs.node.members import cluster_view
 from tests.green.world import ScriptedCluster

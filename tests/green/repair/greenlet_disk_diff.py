@@ -13,7 +13,7 @@ import pytest
 
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.node.repair.audit_report import AuditReport
 from p2pfs.node.repair.disk_diff import DiskDiff
 from p2pfs.node.repair.garbage_collection import GcResult

@@ -13,7 +13,7 @@ from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.node.repair import lost_pins
 from p2pfs.node.repair.lost_pins import LostPinFinder
 from p2pfs.node.transfer.buffers import BufferPool

@@ -13,7 +13,7 @@ from p2pfs.config import Config
 from p2pfs.core.ipld.cid import CID, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
 from p2pfs.core.protocol import wire
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.core.repair.rate_limit import RateLimit
 from p2pfs.node.repair import resync
 from p2pfs.node.repair.resync import Resync

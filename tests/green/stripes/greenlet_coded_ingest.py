@@ -18,7 +18,7 @@ from p2pfs.core.ipld.multihash import SHA2_256, multihash
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.placement import Placement
 from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.core.stripes.placement import Topology
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.node.mark.mark import Marker

@@ -7,7 +7,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.repair.block_decisions import CodedBlocks
+from p2pfs.core.repair.live_block import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.node.stripes.local_stripes import RecentCuts
 from p2pfs.node.stripes.map_loader import MapLoader

@@ -14,7 +14,7 @@ from p2pfs.core.meta import hlc
 from p2pfs.core.meta.pins import Pin
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.repair.audit_schedule import AuditWork
-from p2pfs.core.repair.block_decisions import CodedBlocks
+from p2pfs.core.repair.live_block import CodedBlocks
 from p2pfs.core.stripes import stripe_map
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.store import age_clock

@@ -4,7 +4,7 @@ import re
 
 from devtools.harness.s3 import make_key
 from devtools.sim.cluster import until
-from p2pfs.core.status import dashboard_stats
+from p2pfs.core.repair.shard_states import HEALTHY
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.sim.nodes.clusters import (
     await_healthy,
@@ -59,7 +59,7 @@ def assert_shortage_reported(machine):
     assert (status.left_bytes, status.time_to_go_s) == (0, None)
     with NodeClient(str(machine.control)) as client:
         assert client.room().copies == 2 and client.room().fits > 1_000_000
-        assert dashboard_stats.HEALTHY not in client.dashboard.shards()
+        assert HEALTHY not in client.dashboard.shards()
     assert "2 of 3 replicas, and no node for a third" in machine.cli("status", code=1).out
     for words in ["status", "--verbose"], ["top"], ["df"], ["explain", "file"]:
         text = machine.cli(*words, code=None).out

@@ -13,7 +13,8 @@ from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from p2pfs.core.ipld.multihash import matches
 from p2pfs.core.placement import Candidate, Placement
-from p2pfs.core.repair.removal import Hold, Proposal
+from p2pfs.core.repair.live_block import Proposal
+from p2pfs.core.repair.removal import Hold
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.node.mark.walk import MarkCache
 from p2pfs.node.repair import live_set

@@ -123,7 +123,7 @@ def test_nothing_works_after_its_end(folder, seed):
 
 
 SAFEGUARDS = {
-    "recall": ("node.keys.revocations", "        gateway_child.outdate_caches()\n", ""),
+    "recall": ("node.keys.revocations", "        self._outdate_caches()\n", ""),
     "expiry": ("node.keys.revocations", "(left_s := expiry_s - since_boot_s()) > 0", "left_s := 0"),
     "doubt": ("gateway.common.authentication", "principal.doubt and not is_for_status", "False"),
     "logout": ("node.keys.revocations", "self._has_row(logout_key(cookie, expires))", "False"),

@@ -12,7 +12,7 @@ from devtools.sim.delays import DELAYS
 from devtools.sim.gate import Gate
 from devtools.sim.loop import in_background
 from p2pfs.core.placement import Candidate, Placement
-from p2pfs.core.repair.removal import Proposal
+from p2pfs.core.repair.live_block import Proposal
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,

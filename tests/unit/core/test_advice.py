@@ -9,9 +9,18 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.advice import ACTIONS, CONDITIONS, MAX_ADVICE, MAX_ARGUMENTS, Advice, run
 from p2pfs.core.json_records import decode, encode
-from p2pfs.core.problems import Problem, ReportedProblems, limit_problems
+from p2pfs.core.problems import (
+    ACTIONS,
+    CONDITIONS,
+    MAX_ADVICE,
+    MAX_ARGUMENTS,
+    Advice,
+    Problem,
+    ReportedProblems,
+    limit_problems,
+    run,
+)
 
 FORGET = run("disk", "forget", "/mnt/my disk", node="a", subject="/mnt/my disk", only_if="gone")
 ROW = FORGET._asdict() | {"command": list(FORGET.command)}

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core.content_coding import shared_coding
 from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.core.redundancy import Coding, Redundancy, shared_coding
 from p2pfs.core.stripes import stripe_map
 
 MAP = stripe_map.encode(stripe_map.MapBlock()).cid

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core.conversion import Protection
+from p2pfs.core.protection import Protection
 from p2pfs.core.redundancy import Coding, Redundancy
 from p2pfs.core.stripes.stripe_map import MapBlock, encode
 

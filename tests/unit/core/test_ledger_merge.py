@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from devtools.fuzz.backup import MemoryTable
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.buckets.rows import Object, bucket_of
 from p2pfs.core.buckets.transactions import KeyState, delete, put
 from p2pfs.core.ledger_merge import MergePolicy, Scope
@@ -153,7 +154,7 @@ def test_a_mistyped_scope_does_not_mean_everything(text: str) -> None:
         Scope.parse(text)
 
 
-@pytest.mark.parametrize("kinds", list(itertools.permutations(ledger_merge.KEY_KINDS, 2)))
+@pytest.mark.parametrize("kinds", list(itertools.permutations(KEY_KINDS, 2)))
 def test_an_access_key_with_other_limits_is_replaced_only_by_force(kinds: tuple[str, str]) -> None:
     current, backed_up = (Row(RowKey(kind, "", "app"), 0, json.dumps({"at": 1, "name": kind})) for kind in kinds)
     table = table_with()

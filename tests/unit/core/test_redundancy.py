@@ -14,7 +14,8 @@ from p2pfs import errors
 from p2pfs.core.ipld.cid import CID, DAG_JSON
 from p2pfs.core.meta.pins import Pin, record_digest, supersedes
 from p2pfs.core.redundancy import Coding, Redundancy, codes_for
-from p2pfs.core.repair.block_decisions import AuditAction, CodedBlocks, LiveBlock, ShardView, decide
+from p2pfs.core.repair.block_decisions import AuditAction, ShardView, decide
+from p2pfs.core.repair.live_block import CodedBlocks, LiveBlock
 from tests.unit.core.meta.sample_pins import GOOD, PINS, cid, merged
 
 MAP = cid(1, DAG_JSON)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from p2pfs.core.problems import DownMember
-from p2pfs.core.status import dashboard_stats
-from p2pfs.core.status.dashboard_stats import stripe_shard_state
+from p2pfs.core.repair.shard_states import HEALTHY, LOST, SINGLE, stripe_shard_state
 from p2pfs.core.stripes.counts import StripeCounts, repair_time_s, stripe_problems
 
 
@@ -16,9 +15,9 @@ def test_repair_takes_as_long_as_the_busiest_node_reads() -> None:
 
 
 def test_a_shard_has_the_state_of_its_worst_stripe() -> None:
-    assert stripe_shard_state(StripeCounts(2)) == dashboard_stats.HEALTHY
-    assert stripe_shard_state(StripeCounts(2, degraded=1, at_risk=1)) == dashboard_stats.SINGLE
-    assert stripe_shard_state(StripeCounts(2, degraded=1, lost=1)) == dashboard_stats.LOST
+    assert stripe_shard_state(StripeCounts(2)) == HEALTHY
+    assert stripe_shard_state(StripeCounts(2, degraded=1, at_risk=1)) == SINGLE
+    assert stripe_shard_state(StripeCounts(2, degraded=1, lost=1)) == LOST
 
 
 def test_more_disks_are_advised_only_when_repair_has_nothing_left_to_do() -> None:

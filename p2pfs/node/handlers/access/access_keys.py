@@ -11,10 +11,9 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.core.auth import sessions
-from p2pfs.core.auth.key_format import REGION
+from p2pfs.core.auth.key_format import KEY, REGION, RESTRICTED_KEY
 from p2pfs.core.auth.revocations import access_key_id
 from p2pfs.core.auth.rights import KEY_ROLES
-from p2pfs.core.ledger_merge import KEY, RESTRICTED_KEY
 from p2pfs.core.meta.ledger import Row, RowKey, value_of
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line

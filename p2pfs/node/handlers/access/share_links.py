@@ -10,8 +10,9 @@ from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.auth import share_links
+from p2pfs.core.auth.revocations import ID_BYTES, encode_id
 from p2pfs.core.auth.rights import ROLES, Right, denial_reason
-from p2pfs.core.auth.share_links import CONTENT, ID_BYTES, KIND, Link, SentLink
+from p2pfs.core.auth.share_links import CONTENT, KIND, Link, SentLink
 from p2pfs.core.json_records import at_most, decode, encode
 from p2pfs.core.meta.ledger import ABSENT, MAX_VALUE_BYTES, Row, RowKey, Txn
 from p2pfs.core.protocol import wire
@@ -126,7 +127,7 @@ def _create(services: Services, caller: Caller, request: _Request) -> Iterator[d
     if not caller.is_admin:  # an administrator could issue itself a longer credential anyway
         expires = int(min(expires, caller.expires))
     link = Link(target, now_ms, expires, caller.id, next(iter(_keys(services))), os.urandom(ID_BYTES).hex())
-    row = Row(RowKey(KIND, "", share_links.encode(os.urandom(ID_BYTES))), 0, link.to_value())
+    row = Row(RowKey(KIND, "", encode_id(os.urandom(ID_BYTES))), 0, link.to_value())
     if len(row.value or "") > MAX_VALUE_BYTES:
         raise errors.UsageError("this path is too long for a share link; share a folder above it")
     services.raft_cluster.ensure_ledger()
@@ -147,7 +148,7 @@ def _make_room(services: Services, now_s: int) -> None:
         return services.raft_node.read(lambda reader: reader.usage(KIND, "")).rows >= MAX_LINKS
 
     was_full = is_full()
-    after = "" if was_full else share_links.encode(os.urandom(ID_BYTES))
+    after = "" if was_full else encode_id(os.urandom(ID_BYTES))
     for page in row_pages(services.raft_node, RowKey(KIND, "", after), PAGE_ROWS):
         if dead := tuple((row.row_key, None) for row in page if is_dead(row)):
             services.proposer.commit(Txn(dead))

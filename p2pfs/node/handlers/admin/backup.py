@@ -10,6 +10,7 @@ from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.ledger_merge import MAX_LOAD_ROWS, PIN
 from p2pfs.core.meta import ledger_dump
 from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
@@ -83,7 +84,7 @@ def _pages(services: Services, reader: LedgerReader) -> Iterator[list[Row]]:
             continue
         cursor, count = RowKey(kind, bucket, "", MIN_VERSION), 0
         while page := services.local.run(reader.after, cursor, ledger_merge.PAGE_ROWS):
-            yield services.local.run(with_last_use, reader, page) if kind in ledger_merge.KEY_KINDS else page
+            yield services.local.run(with_last_use, reader, page) if kind in KEY_KINDS else page
             cursor, count = page[-1].row_key, count + len(page)
         if count != usage.rows:
             raise errors.Corrupt(

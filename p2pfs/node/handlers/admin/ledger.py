@@ -9,8 +9,9 @@ from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core import ledger_merge
+from p2pfs.core.auth.key_format import KEY_KINDS
 from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION, object_of
-from p2pfs.core.ledger_merge import KEY_KINDS, MergePolicy, Scope
+from p2pfs.core.ledger_merge import MergePolicy, Scope
 from p2pfs.core.meta import ledger_conflicts
 from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn
 from p2pfs.core.protocol import wire

@@ -10,6 +10,7 @@ from p2pfs.core.json_records import encode
 from p2pfs.core.placement import SHARDS
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
+from p2pfs.core.repair.shard_states import DEGRADED, HEALTHY, UNKNOWN, stripe_shard_state
 from p2pfs.core.status import dashboard_stats
 from p2pfs.core.status.history import Events
 from p2pfs.core.status.node_shortage import find_shortage
@@ -33,8 +34,8 @@ def shards(services: Services, session: Session, line: Line) -> None:
     """SHARDS: return the state of each shard as one character."""
     results = [services.audit.diff.shards]
     if stripes := services.audit.stripes.counts_by_shard:
-        states = {shard: dashboard_stats.stripe_shard_state(counts) for shard, counts in stripes.items()}
-        results.append("".join(states.get(shard, dashboard_stats.UNKNOWN) for shard in range(SHARDS)))
+        states = {shard: stripe_shard_state(counts) for shard, counts in stripes.items()}
+        results.append("".join(states.get(shard, UNKNOWN) for shard in range(SHARDS)))
     shortage = None
     if is_cluster_scope(line):
         responses = services.cluster.query_peers(dashboard_stats.parse_shards, "SHARDS", "node")
@@ -42,7 +43,7 @@ def shards(services: Services, session: Session, line: Line) -> None:
         shortage = find_shortage(services.cluster.members(), responses.failures, needed_replicas(services))
     merged = dashboard_stats.merge_shard_maps(results)
     if shortage is not None:  # no shard is fully replicated then, even before the audits have recounted
-        merged = merged.replace(dashboard_stats.HEALTHY, dashboard_stats.DEGRADED)
+        merged = merged.replace(HEALTHY, DEGRADED)
     session.reply(merged.encode("ascii"))
 
 

@@ -8,10 +8,11 @@ from collections.abc import Iterator
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.conversion import Backlog, Protection
+from p2pfs.core.conversion import Backlog
 from p2pfs.core.json_records import between, encode
 from p2pfs.core.meta import pins as pin_records
 from p2pfs.core.meta.pins import Pin
+from p2pfs.core.protection import Protection
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy

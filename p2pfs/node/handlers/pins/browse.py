@@ -11,9 +11,9 @@ from p2pfs.core.buckets.names import is_utf8
 from p2pfs.core.buckets.rows import OBJECT, VERSION, object_of
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.json_records import INLINE, decode, satisfies
-from p2pfs.core.meta.folder_scan import MAX_VERSIONS, Entry, Scan, scan_folder
+from p2pfs.core.meta.folder_scan import Entry, Scan, scan_folder
 from p2pfs.core.meta.ledger import MIN_VERSION, RowKey
-from p2pfs.core.meta.pins import Pin
+from p2pfs.core.meta.pins import MAX_VERSIONS, Pin
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session

@@ -11,7 +11,6 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.conversion import Protection
 from p2pfs.core.gitignore import decode_path
 from p2pfs.core.ipld import branch, dag
 from p2pfs.core.ipld.balanced import Block, DagLink
@@ -22,6 +21,7 @@ from p2pfs.core.json_records import decode
 from p2pfs.core.meta.pin_notes import PinNotes
 from p2pfs.core.meta.pins import Pin, check_name
 from p2pfs.core.meta.tree_size import content_size
+from p2pfs.core.protection import Protection
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy

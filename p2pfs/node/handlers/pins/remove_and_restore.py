@@ -9,10 +9,10 @@ from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.core.buckets.names import SCHEME, split_version
-from p2pfs.core.conversion import Protection
 from p2pfs.core.ipld.cid import CID
 from p2pfs.core.json_records import between, decode
 from p2pfs.core.meta.pins import Pin, beyond_newest
+from p2pfs.core.protection import Protection
 from p2pfs.core.protocol import wire
 from p2pfs.core.protocol.wire import Line
 from p2pfs.core.redundancy import Redundancy

@@ -11,12 +11,12 @@ from typing import Any
 from p2pfs import errors, green
 from p2pfs.core.buckets import encryption
 from p2pfs.core.buckets.rows import Object, pack_sizes
-from p2pfs.core.content_coding import redundancy_fields
 from p2pfs.core.ipld.balanced import DagLink
 from p2pfs.core.ipld.chunker import Chunker
 from p2pfs.core.ipld.import_profile import profile
 from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.core.mirror.omissions import OBJECT_KEYS
+from p2pfs.core.redundancy import redundancy_fields
 from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES
 from p2pfs.crypt import segments
 from p2pfs.node.buckets.encryption import encrypt_small

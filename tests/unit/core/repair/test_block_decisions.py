@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 from p2pfs.core.audit_counts import AuditCounts, total
 from p2pfs.core.repair.block_decisions import (
     AuditAction,
-    LiveBlock,
     ShardView,
     count_group,
     decide,
@@ -17,6 +16,7 @@ from p2pfs.core.repair.block_decisions import (
     owners,
     target_replicas,
 )
+from p2pfs.core.repair.live_block import LiveBlock
 
 BLOCK = b"\x12\x20" + bytes(32)
 ORDER = ("a", "b", "c", "d")

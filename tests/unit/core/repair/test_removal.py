@@ -10,8 +10,8 @@ import pytest
 
 from p2pfs.core.ipld.multihash import shard_of
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.repair.block_decisions import LiveBlock
-from p2pfs.core.repair.removal import Found, Hold, Proposal, View, may_collect, why_keep
+from p2pfs.core.repair.live_block import LiveBlock, Proposal
+from p2pfs.core.repair.removal import Found, Hold, View, may_collect, why_keep
 from p2pfs.core.stripes.decisions import assess
 from p2pfs.core.stripes.placement import place
 from p2pfs.core.stripes.survival import Location

@@ -7,17 +7,9 @@ import pytest
 from p2pfs import errors
 from p2pfs.core.audit_counts import AuditCounts
 from p2pfs.core.placement import SHARDS
+from p2pfs.core.repair.shard_states import DEGRADED, EMPTY, HEALTHY, LOST, SINGLE, UNAVAILABLE, UNKNOWN, shard_state
 from p2pfs.core.status import dashboard_stats
-from p2pfs.core.status.dashboard_stats import (
-    DEGRADED,
-    EMPTY,
-    HEALTHY,
-    LOST,
-    SINGLE,
-    UNAVAILABLE,
-    UNKNOWN,
-    TrafficSample,
-)
+from p2pfs.core.status.dashboard_stats import TrafficSample
 
 
 @pytest.mark.parametrize(("state", "counts"), [
@@ -29,7 +21,7 @@ from p2pfs.core.status.dashboard_stats import (
     (LOST, AuditCounts(live_blocks=3, below_blocks=3, single_blocks=1, silent_blocks=1, lost_blocks=1)),
 ])
 def test_shard_state_is_worst_block_state(state: str, counts: AuditCounts) -> None:
-    assert dashboard_stats.shard_state(counts) == state
+    assert shard_state(counts) == state
 
 
 def test_shard_maps_merge_by_worst_state() -> None:

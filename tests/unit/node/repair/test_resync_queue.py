@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
 from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.node.repair import resync_queue
 from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount, ResyncQueue
 

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, multihash
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.store.blocks import live_table
 from p2pfs.store.blocks.live_table import PARTITIONS, LiveTable
 

@@ -6,11 +6,11 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from devtools.harness.block_copies import BlockCopy, copies_of
-from p2pfs.core.fill_level import Fill
+from p2pfs.core.disk_report import Fill
 from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.core.protocol.wire import MAX_BLOCK
 from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.repair.block_decisions import LiveBlock
+from p2pfs.core.repair.live_block import LiveBlock
 from p2pfs.core.repair.removal import Hold
 from p2pfs.core.stripes.stripe import Stripe
 from p2pfs.core.swim.member import Member

@@ -10,7 +10,7 @@ import pytest
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.repair.removal import Proposal
+from p2pfs.core.repair.live_block import Proposal
 from p2pfs.store import datadir
 from p2pfs.store.blocks.disk_store import DiskStore
 from p2pfs.store.blocks.io_jobs import read_small

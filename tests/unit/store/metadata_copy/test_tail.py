@@ -5,8 +5,9 @@ import random
 
 import pytest
 
+from p2pfs.node.meta.tail_writer import LedgerChange
 from p2pfs.store.metadata_copy import tail
-from p2pfs.store.metadata_copy.tail import Batch, LedgerChange, Tail, ledger_lines, read_batches
+from p2pfs.store.metadata_copy.tail import Batch, Tail, ledger_lines, read_batches
 
 
 @pytest.mark.parametrize("seed", range(5))
