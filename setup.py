@@ -14,7 +14,8 @@ EXTENSIONS = [
 if platform.machine() == "x86_64":
     EXTENSIONS += [
         Extension(
-            f"p2pfs.core.ipld.{name}", [f"p2pfs/core/ipld/{name}.c"], depends=["p2pfs/core/ipld/_sha256_constants.h"],
+            f"p2pfs.formats.ipld.{name}", [f"p2pfs/formats/ipld/{name}.c"],
+            depends=["p2pfs/formats/ipld/_sha256_constants.h"],
             optional=True, py_limited_api=True,
         )
         for name in ("_sha256", "_lanes")

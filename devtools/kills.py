@@ -39,8 +39,8 @@ from typing import Any, NamedTuple
 from devtools.harness.cluster import CLI, Cluster, Node
 from devtools.harness.disk_census import MIN_AGE_NS, DiskCensus, catalog, count_root, count_stripes, maps_of
 from p2pfs import Client, errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.redundancy import Redundancy
 
 MIB = 1024 * 1024
 READABLE_S = 60.0

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from p2pfs.client import Client
-    from p2pfs.core.ipld.cid import CID
+    from p2pfs.formats.ipld.cid import CID
 
     __version__: str
 
@@ -22,7 +22,7 @@ def __getattr__(name: str) -> Any:
 
     if name == "__version__":
         return importlib.import_module("p2pfs.version").VERSION
-    homes = {"Client": "p2pfs.client", "CID": "p2pfs.core.ipld.cid"}
+    homes = {"Client": "p2pfs.client", "CID": "p2pfs.formats.ipld.cid"}
     if name == "errors":
         return importlib.import_module("p2pfs.errors")
     if name in homes:

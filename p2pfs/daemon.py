@@ -24,13 +24,14 @@ from urllib.parse import urlsplit
 
 import docopt
 
-from p2pfs import errors, green, ini, linux, logs, out_of_memory, spare_memory, terminal
+from p2pfs import errors, green
+from p2pfs.access import https_trust
+from p2pfs.base import ini, linux, logs, out_of_memory, spare_memory, terminal
+from p2pfs.base.systemd import Notifier
 from p2pfs.config import Config, absent_disks, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.config.loading import PROVISION_VARIABLES
 from p2pfs.config.value_types import is_wildcard
-from p2pfs.core.auth import https_trust
-from p2pfs.core.auth.invitation import MAX_TEXT
-from p2pfs.systemd import Notifier
+from p2pfs.protocol.invitation import MAX_TEXT
 from p2pfs.version import VERSION
 
 if TYPE_CHECKING:

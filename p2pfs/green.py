@@ -1,7 +1,7 @@
 """Concurrency primitives built on gevent, which the rest of the package uses instead of gevent itself.
 
 Other modules are plain blocking code (tests/test_layers.py checks their imports). `bin/p2pfs-node` patches the standard
-library before its first import, except for threads: `store/` runs in native threads and needs real locks
+library before its first import, except for threads: `disks/` runs in native threads and needs real locks
 (docs/internals/RUNTIME.md).
 
 This module supports these rules:
@@ -87,7 +87,7 @@ def deadline(seconds: float, operation: str) -> contextlib.AbstractContextManage
     """Return a context manager that raises DeadlinePassed("what ...") if its block runs longer than `seconds`.
 
     Use it only around waits. A connection that is in use when it fires is out of sync, so the pools
-    (`node/members/connection_pool.py`) discard a connection on any exception.
+    (`cluster/connection_pool.py`) discard a connection on any exception.
     """
     return _deadline(seconds, operation)
 

@@ -139,7 +139,7 @@ _traffic: dict[tuple[str, str], RequestStats] = {}
 
 def traffic(listener: str, verb: str) -> RequestStats:
     """Return the statistics for a kind of caller (`listener`, see `tls.PeerIdentity`) and a verb of
-    `core/protocol/wire.py`.
+    `protocol/wire.py`.
     """
     stats = _traffic.get((listener, verb))
     if stats is None:

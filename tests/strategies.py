@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from p2pfs.core.swim.member import MAX_CAPACITY, MAX_INCARNATION, STATES, Member
+from p2pfs.cluster.swim.member import MAX_CAPACITY, MAX_INCARNATION, STATES, Member
 
 MEMBERS = st.builds(
     Member,

@@ -13,16 +13,16 @@ import pytest
 
 from devtools import write_metrics
 from p2pfs import daemon, errors, metrics
+from p2pfs.catalog.catalog import Catalog
 from p2pfs.cli import usage
 from p2pfs.cli.commands.upload import SKIPPED_EXIT
 from p2pfs.cli.run_command import COMMANDS
 from p2pfs.config.options import ALL_OPTIONS
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.protocol import wire
-from p2pfs.crypt import directory_index, keys, links, segments
+from p2pfs.formats.crypt import directory_index, keys, links, segments
+from p2pfs.ledger.storage.writer import Ledger
 from p2pfs.net.framed_socket import TimeLimits
-from p2pfs.store.meta.catalog import Catalog
-from p2pfs.store.meta.ledger_writer import Ledger
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import Right
 from p2pfs.version import VERSION
 from tests.doc_pages import DOCS, PAGES, ROOT, cells, read_page, section
 

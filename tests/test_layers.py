@@ -1,4 +1,4 @@
-"""Checks the imports of every module against the layers in docs/internals/ARCHITECTURE.md."""
+"""Checks the imports against the structure in docs/internals/ARCHITECTURE.md."""
 
 from __future__ import annotations
 
@@ -18,86 +18,21 @@ import pytest
 PACKAGE = Path(__file__).parents[1] / "p2pfs"
 MAX_MODULES = 25
 
-LEAVES = {
-    "errors", "units", "ini", "sparse", "spare_memory", "config", "metrics", "secret_files", "terminal", "version",
-    "linux",
-}
-IMPURE = {
-    "asyncio", "concurrent", "datetime", "fcntl", "io", "logging", "mmap", "multiprocessing", "os", "pathlib", "random",
-    "secrets", "select", "selectors", "shutil", "signal", "socket", "socketserver", "ssl", "subprocess", "tempfile",
-    "threading", "time", "uuid",
-}
-
-
-class Layer(NamedTuple):
-    """The parts of p2pfs that a layer may import, and the reason for the restriction."""
-
-    allowed: set[str]
-    reason: str
-
-
-LAYERS = {
-    "errors": Layer(set(), "errors is a leaf: everything imports it"),
-    "version": Layer(set(), "version is a leaf"),
-    "metrics": Layer(set(), "metrics is a leaf"),
-    "terminal": Layer(set(), "terminal is a leaf"),
-    "units": Layer({"errors"}, "units is a leaf: it may only raise our errors"),
-    "linux": Layer(set(), "linux is a leaf"),
-    "spare_memory": Layer(set(), "spare_memory is a leaf"),
-    "sparse": Layer(set(), "sparse is a leaf"),
-    "ini": Layer({"errors"}, "ini is a leaf: it may only raise our errors"),
-    "secret_files": Layer({"errors"}, "secret_files is a leaf: it may only raise our errors"),
-    "config": Layer({"errors", "units", "ini", "secret_files", "terminal", "config"},
-                    "config is a leaf: it may only raise our errors"),
-    "logs": Layer({"errors"}, "logs serves the tops and knows nothing of a node"),
-    "systemd": Layer({"errors"}, "systemd serves the daemon and knows nothing of a node"),
-    "core": Layer({"errors", "units", "core"}, "core is pure: values in, values out, so that a simulator can run it"),
-    "store": Layer(LEAVES | {"core", "store"}, "store is blocking disk code: it knows neither net nor node nor green"),
-    "net": Layer(LEAVES | {"core", "net"}, "net is blocking socket code: it knows neither store nor node nor green"),
-    "green": Layer({"errors", "metrics"}, "green is the seam to gevent and knows nothing of what runs on it"),
-    "patched": Layer(set(), "patched comes before all else"),
-    "out_of_memory": Layer({"green"}, "out_of_memory ends a server process, whatever runs in it"),
-    "batcher": Layer({"errors", "green"}, "batcher knows how questions wait, and not what they are"),
-    "pacing": Layer(
-        {"errors", "green", "metrics", "net", "pacing"}, "pacing knows clients' sockets, and not what they carry"
-    ),
-    "local_nodes": Layer({"errors", "core"}, "local_nodes only looks at local files, and is quick to load"),
-    "local_tree": Layer(LEAVES | {"core", "local_nodes"}, "local_tree walks local files, with or without a node"),
-    "compute_cid": Layer(LEAVES | {"core", "local_tree"}, "compute_cid needs no node"),
-    "crypt": Layer({"errors", "core", "crypt"}, "crypt is formats and keys: bytes in, bytes out"),
-    "s3_formats": Layer({"errors", "core", "s3_formats"},
-                        "s3_formats serves the node and the gateway, and knows neither"),
-    "node": Layer(
-        LEAVES | {"core", "crypt", "store", "net", "green", "batcher", "pacing", "node", "local_tree", "s3_formats"},
-        "nothing imports the tops",
-    ),
-    "client": Layer({"errors", "units", "ini", "sparse", "version", "core", "crypt", "net", "client", "local_tree",
-                     "local_nodes", "secret_files", "linux"},
-                    "client is for anyone's Python: no gevent, no node, no store"),
-    "cli": Layer(LEAVES | {"core", "crypt", "client", "cli", "local_tree", "compute_cid", "logs", "setup"},
-                 "cli is a client, not a node; it prepares a new disk as setup does"),
-    "setup": Layer(LEAVES | {"core", "store", "net", "node", "client", "setup"},
-                   "setup makes a node's files, and runs none"),
-    "daemon": Layer(LEAVES | {"core", "green", "node", "setup", "logs", "out_of_memory", "systemd"},
-                    "daemon runs a node, and nothing imports it"),
-    "gateway": Layer({"errors", "units", "config", "core", "client", "crypt", "net", "green", "batcher", "logs",
-                      "out_of_memory", "metrics", "pacing", "terminal", "s3_formats", "gateway"},
-                     "the gateway serves HTTP and is a client of the node: it knows no block store and no member"),
-    "__init__": Layer({"client", "core", "errors", "version"}, "the package offers the client and patches nothing"),
-    "__main__": Layer({"cli"}, "python -m p2pfs is the command line"),
-}
+FOUNDATION = "errors version metrics patched < units green < base < config < formats < protocol worker < net local"
+ENGINE = "disks < cluster < catalog < ledger < content < repair"
+"""The content-addressed peer store. Since it stands below them, it knows no buckets, no users and no HTTP."""
+NAMES = "metadata_copy buckets < access < s3_formats"
+FEATURES = "shares conversion health < backup < mirror"
+PROGRAMS = "client < node gateway < setup < cli daemon < __init__ __main__"
 
 ORDER = {
-    "core": "ipld placement problems audit_counts < source < redundancy < meta swim stripes "
-    "< repair < buckets < raft auth master_keys < protocol < ledger_merge status < mirror",
-    "store": "age_clock datadir layout < migrate < index < packs < blocks meta < disks < metadata_copy",
-    "node": "worker gateway_child auto_https < members < transfer < reading stripes meta < mark scrub upload "
-    "< keys repair "
-    "< buckets disks gateway_process "
-    "< certificate_watcher services < content < pins < recovery < mirror < status < alerts conversion < handlers "
-    "< node",
+    "": " < ".join((FOUNDATION, ENGINE, NAMES, FEATURES, PROGRAMS)),
+    "disks": "layout < migrate < index < packs < blocks < set",
+    "ledger": "raft rows < storage < raft_node < proposer < replicated_ledger",
+    "node": "gateway_child auto_https < gateway_process < certificate_watcher services < content < pins < recovery "
+    "< mirror < status < alerts conversion < handlers < node",
     "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
-    "node/mirror/s3": "server < listing < minio_account < bucket_settings content_check plan "
+    "node/mirror/s3": "server < listing < < bucket_settings content_check plan "
     "< objects < download < source",
     "client": "answers reports minio_iam < rpc < download < encrypted_links < upload mount share < backup "
     "< api < client",
@@ -106,6 +41,18 @@ ORDER = {
     "gateway/s3": "signing < request < auth < handlers < operations < sts < application",
 }
 """The order within each package, lowest first. A part may import only those to the left of its `<`."""
+
+PURE = (
+    "formats.ipld", "formats.stripes", "formats.placement", "protocol", "cluster.swim", "cluster.cluster_time",
+    "catalog.pins", "ledger.raft", "content.stripes.rules", "repair.removal", "repair.audit.audit_schedule",
+    "repair.audit.block_decisions", "buckets.transactions", "buckets.turns", "health.health", "health.digest",
+)
+"""These take time, chance and bytes as arguments, so that a simulator or a model can run them."""
+IMPURE = {
+    "asyncio", "concurrent", "datetime", "fcntl", "io", "logging", "mmap", "multiprocessing", "os", "pathlib", "random",
+    "secrets", "select", "selectors", "shutil", "signal", "socket", "socketserver", "ssl", "subprocess", "tempfile",
+    "threading", "time", "uuid", "sqlite3", "gevent",
+}
 
 
 class Import(NamedTuple):
@@ -150,37 +97,48 @@ def all_imports() -> list[Import]:
     return found
 
 
-def test_every_module_belongs_to_a_layer() -> None:
-    unknown = sorted({str(path.relative_to(PACKAGE.parent)) for path, layer in modules() if layer not in LAYERS})
-    assert not unknown, f"{unknown} belong to no layer: add a row to LAYERS, with its reason"
+@functools.cache
+def uses() -> dict[str, set[str]]:
+    """Return what each module imports: modules of p2pfs by their full names, and others by their first."""
+    names = {".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts): path for path in PACKAGE.rglob("*.py")}
+    return {
+        name: {
+            next((it for it in (module, module.rpartition(".")[0]) if it in names), module.partition(".")[0])
+            for _, module in imports_of(path.read_text(), name.split(".")[:-1])
+        }
+        for name, path in names.items()
+    }
 
 
-def test_imports_go_downwards() -> None:
-    violations = []
-    for module, location, layer in all_imports():
-        if module.startswith("p2pfs."):
-            target = module.split(".")[1]
-            if layer in LAYERS and target not in LAYERS[layer].allowed:
-                violations.append(f"{location} imports {module}: {LAYERS[layer].reason}")
-    assert not violations, "\n".join(violations)
+@functools.cache
+def reached_from(module: str) -> frozenset[str]:
+    direct = () if module == "p2pfs.units" else uses().get(module, ())  # it formats times, and reads no clock
+    return frozenset({module}).union(*map(reached_from, direct))
 
 
-def test_no_layer_leads_from_the_node_to_the_gateway() -> None:
-    reached = {"daemon"}
-    while more := {it for layer in reached for it in LAYERS[layer].allowed} - reached:
-        reached |= more
-    assert "node" in reached and "gateway" not in reached, "move what both need to a layer below them"
+def within(*parts: str) -> list[str]:
+    found = [it for it in uses() if f"{it}.".startswith(tuple(f"p2pfs.{part}." for part in parts))]
+    assert len(found) >= len(parts)
+    return found
+
+
+def layers_of(order: str) -> list[str]:
+    return order.replace("<", " ").split()
 
 
 @pytest.mark.parametrize("package", ORDER)
 def test_parts_of_a_package_import_only_parts_below_them(package: str) -> None:
     ranks = {name: rank for rank, names in enumerate(ORDER[package].split("<")) for name in names.split()}
-    parts = {path.stem: path.is_dir() for path in (PACKAGE / package).iterdir() if not path.name.startswith("_")}
-    assert {name for name, is_directory in parts.items() if is_directory} <= ranks.keys() <= parts.keys()
-    violations = []
+    paths = (PACKAGE / package).iterdir()
+    parts = {path.stem: path.is_dir() for path in paths if path.stem[0] != "_" and path.stem != "py"}
+    assert {name for name, is_directory in parts.items() if is_directory} <= ranks.keys()
+    assert ranks.keys() - {"__init__", "__main__"} <= parts.keys() and (package or parts.keys() <= ranks.keys())
+    violations, prefix = [], f"p2pfs/{package}/".replace("//", "/")
     for module, location, _ in all_imports():
-        source = location.removeprefix(f"p2pfs/{package}/").partition("/")[0].partition(".")[0]
-        target = module.removeprefix(f"p2pfs.{package.replace('/', '.')}.").partition(".")[0]
+        source = location.removeprefix(prefix).partition("/")[0].partition(".")[0]
+        target = module.removeprefix(prefix.replace("/", ".")).partition(".")[0]
+        if not (location.startswith(prefix) and module.startswith(prefix.replace("/", "."))):
+            continue
         if source != target and source in ranks and target in ranks and ranks[target] >= ranks[source]:
             violations.append(f"{location} imports {module}")
     assert not violations, "\n".join(violations)
@@ -203,28 +161,21 @@ def test_no_folder_has_too_many_modules() -> None:
 
 
 def test_no_modules_import_each_other() -> None:
-    names = {".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts): path for path in PACKAGE.rglob("*.py")}
-    uses = {
-        name: {
-            found for _, module in imports_of(path.read_text(), name.split(".")[:-1])
-            for found in (module, module.rpartition(".")[0]) if found in names
-        }
-        for name, path in names.items()
-    }
     try:
-        graphlib.TopologicalSorter(uses).prepare()
+        graphlib.TopologicalSorter(uses()).prepare()
     except graphlib.CycleError as error:
         pytest.fail("these import each other, so that none can be read alone: " + " <- ".join(error.args[1]))
 
 
 def test_only_the_remover_and_rollbacks_discard_blocks() -> None:
     callers = {
-        str(path.relative_to(PACKAGE)) for path, layer in modules() if layer == "node"
+        str(path.relative_to(PACKAGE)) for path, layer in modules() if layer in ("node", *layers_of(ENGINE))
+        if path.parent.parent.name != "disks"
         if re.search(r"\b(store|local|_local|it)\.(discard|discard_from|delete)\b", path.read_text())
     }
-    rollbacks = {"node/transfer/replicate.py", "node/transfer/local_store.py", "node/handlers/peers/blocks.py"}
-    assert callers == {"node/repair/remover.py", *rollbacks}, "propose it to the remover (docs/internals/REMOVAL.md)"
-    planners = [PACKAGE / "store/disks" / f"{it}.py" for it in ("rebalance", "stripe_disks", "disk_copies")]
+    rollbacks = {"content/replicate.py", "disks/local_store.py", "node/handlers/peers/blocks.py"}
+    assert callers == {"repair/remover.py", *rollbacks}, "propose it to the remover (docs/internals/REMOVAL.md)"
+    planners = [PACKAGE / "disks/set" / f"{it}.py" for it in ("rebalance", "stripe_disks", "disk_copies")]
     assert not [it for it in planners if re.search(r"\.(discard|delete)", it.read_text())]
 
 
@@ -234,20 +185,32 @@ def test_no_test_file_imports_another() -> None:
     assert not importing, "move what they share into a module without tests"
 
 
-def test_core_is_pure() -> None:
-    violations = [
-        f"{location} imports {module}: core takes time, chance and bytes as arguments"
-        for module, location, layer in all_imports() if layer == "core" and module.split(".")[0] in IMPURE
+def test_the_rules_are_pure() -> None:
+    assert {module: found for module in within(*PURE) if (found := reached_from(module) & IMPURE)} == {}
+    calls = [
+        f"{module}:{node.lineno} calls {node.func.id}()"
+        for module in within(*PURE)
+        for node in ast.walk(ast.parse((PACKAGE.parent / f"{module.replace('.', '/')}.py").read_text()))
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name) and node.func.id in ("open", "print", "input")
     ]
-    for path, layer in modules():
-        if layer == "core":
-            violations += [
-                f"{path.relative_to(PACKAGE.parent)}:{node.lineno} calls {node.func.id}(): core touches no file"
-                for node in ast.walk(ast.parse(path.read_text()))
-                if isinstance(node, ast.Call) and isinstance(node.func, ast.Name)
-                and node.func.id in ("open", "print", "input")
-            ]
-    assert not violations, "\n".join(violations)
+    assert not calls
+
+
+def test_clients_take_only_pure_modules_from_a_node() -> None:
+    """The gateway is a client too. They share a node's records and rules, and nothing that has a disk or a member."""
+    of_node = set(within("node", *layers_of(f"{ENGINE} {NAMES} {FEATURES}"))) - set(within("s3_formats"))
+    shared = {it for module in within("client", "gateway") for it in uses()[module] & of_node}
+    assert {module: found for module in shared if (found := reached_from(module) & IMPURE)} == {}
+
+
+@pytest.mark.parametrize(("parts", "forbidden"), [
+    (("daemon",), ("gateway", "cli")), (("node",), ("client",)), (("client", "local"), ("green", "config")),
+    (("cli",), ("green", "node", "gateway")), (("disks",), ("net",)),
+    (("disks.set", "disks.blocks", "disks.packs", "disks.index"), ("green",)),
+    (("ledger.storage", "catalog.catalog"), ("green", "net")),
+])
+def test_what_is_not_even_imported_indirectly(parts: tuple[str, ...], forbidden: tuple[str, ...]) -> None:
+    assert [module for module in within(*parts) if reached_from(module) & set(within(*forbidden))] == []
 
 
 def test_only_green_names_gevent() -> None:

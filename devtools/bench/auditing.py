@@ -14,12 +14,12 @@ from devtools.bench.table import BenchRow
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import MIB
 from p2pfs import Client
-from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.ipld.multihash import digest_of, multihash
-from p2pfs.core.meta.pins import Pin
-from p2pfs.store.meta.catalog import Catalog
+from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.pins import Pin
+from p2pfs.formats.ipld.balanced import BalancedLayout, DagLink
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.import_profile import profile
+from p2pfs.formats.ipld.multihash import digest_of, multihash
 
 LEAF_BYTES = 32
 BLOCKS = 100_000

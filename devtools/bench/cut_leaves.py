@@ -14,7 +14,7 @@ from devtools.harness.cluster import ROOT, Cluster, free_port
 from devtools.harness.processes import MIB, cpu_s
 from devtools.harness.s3 import make_key
 from devtools.scale.real_store import Store
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.formats.redundancy import Redundancy
 
 SIZES_KIB = (256, 1024, 1200, 2048, 5120)
 ROUND_BYTES = 25 * MIB

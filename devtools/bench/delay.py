@@ -17,7 +17,7 @@ from devtools.bench.table import BenchRow, Series, bytes_of_work
 from devtools.harness.cluster import Cluster
 from devtools.harness.network import Network
 from devtools.harness.processes import MIB
-from p2pfs.node.members.connection_pool import MAX_WINDOW, MIN_WINDOW
+from p2pfs.cluster.connection_pool import MAX_WINDOW, MIN_WINDOW
 
 FILE_MIB = 256
 ROUND_TRIPS_MS = (0, 10, 50, 100)

@@ -22,7 +22,7 @@ from devtools.harness.processes import MIB, Cost
 from devtools.harness.s3 import S3Client, make_key
 from devtools.harness.slow_disk import BYTES_PER_S, SEEK_S, Counts, SlowDisk
 from p2pfs import Client
-from p2pfs.store.datadir import sync_file_system
+from p2pfs.disks.datadir import sync_file_system
 
 SLOWDOWN = 4
 """Two cores cannot both simulate and feed four disks at full speed, so `hdds_slow` and `hang` use slower ones."""

@@ -16,7 +16,7 @@ from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.disk_census import DiskCensus, count_root
 from devtools.harness.processes import MIB
 from p2pfs import Client
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 
 NODES = 5
 STORED_BYTES = 2 * 1024 * MIB

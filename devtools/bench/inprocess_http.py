@@ -81,7 +81,7 @@ def probe_ms(cluster: Cluster, url: str) -> float:
 def main() -> None:
     """Run a node that serves HTTP in its own process."""
     from p2pfs import daemon, green
-    from p2pfs.core.ipld.cid import CID
+    from p2pfs.formats.ipld.cid import CID
     from p2pfs.gateway.common.node_client import NodeClient as Client
     from p2pfs.gateway.http.server import HttpServer
     from p2pfs.gateway.router import Router

@@ -13,9 +13,9 @@ from devtools.bench.table import BenchRow, Goal
 from devtools.harness.cluster import CLI, run, wait_until
 from devtools.harness.mirror import NAME, Site
 from devtools.harness.network import Network
-from p2pfs.core.buckets.rows import OBJECT
-from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.buckets.rows import OBJECT
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import RowKey, Txn
 
 FILES = 4
 FEW, MANY = 1000, 10**6

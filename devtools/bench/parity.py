@@ -17,7 +17,7 @@ from devtools.harness.parity import StripeWatch, repair_read_bytes
 from devtools.harness.processes import MIB, Cost
 from devtools.harness.s3 import S3Client, make_key
 from p2pfs import Client
-from p2pfs.core.ipld import dag
+from p2pfs.formats.ipld import dag
 
 CODE = "4+2"
 DATA_BLOCKS = 4

@@ -11,9 +11,9 @@ from devtools.bench.table import BenchRow, Goal
 from devtools.harness.cluster import Node
 from devtools.harness.raft import await_voters, leader, s3, with_s3
 from devtools.harness.s3 import make_key
-from p2pfs.core.buckets.rows import OBJECT, bucket_row_key, to_object
-from p2pfs.core.meta.ledger import EXISTS, RowKey, Txn
+from p2pfs.buckets.rows import OBJECT, bucket_row_key, to_object
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import EXISTS, RowKey, Txn
 
 CLIENTS = 256
 """10,000 writes a second, of 25 ms each, are this many at a time."""

@@ -17,9 +17,9 @@ from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import cpu_s
 from devtools.harness.s3 import S3Client, serving
-from p2pfs.core.buckets.rows import OBJECT, to_object
-from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.buckets.rows import OBJECT, to_object
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import RowKey, Txn
 
 CLIENTS = 32
 MIN_RATES = {"PUT": 1000, "GET": 2000}

@@ -119,9 +119,9 @@ def _expect(process: subprocess.Popen[str], expected: str) -> None:
 def main(data_dir: str, path: str, number: int, count: int, threads: int) -> None:
     """Run one process. It prints `ready` and `done`, and waits for a line of input after each."""
     from p2pfs import green
-    from p2pfs.core.ipld.multihash import SHA2_256
-    from p2pfs.store.blocks.disk_store import DiskStore
-    from p2pfs.store.blocks.io_jobs import ingest_file_leaf
+    from p2pfs.disks.blocks.disk_store import DiskStore
+    from p2pfs.disks.blocks.io_jobs import ingest_file_leaf
+    from p2pfs.formats.ipld.multihash import SHA2_256
 
     store = DiskStore(data_dir)
     store._writer._temp_ids = itertools.count(number << 40)  # keep temporary file names distinct between processes

@@ -38,7 +38,7 @@ from devtools.chaos.ledger import LedgerClients
 from devtools.chaos.objects import S3Workload
 from devtools.chaos.workload import Key, Worker
 from devtools.chaos.world import ChaosCluster, InvariantError
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.formats.redundancy import Redundancy
 
 WORKERS = 3
 """Number of client threads."""

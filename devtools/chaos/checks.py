@@ -25,8 +25,8 @@ from devtools.harness.cluster import Node, wait_until
 from devtools.harness.disk_census import Disk, DiskCensus, MapCopies, catalog, count_root, count_stripes, maps_of
 from devtools.harness.parity import pin_maps
 from p2pfs import Client, errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.gateway.common.node_client import NodeClient as LedgerClient
 
 MIB = 1024 * 1024

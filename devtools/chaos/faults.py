@@ -29,7 +29,7 @@ from devtools.harness.clocks import DAY_S
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.disk_census import Disk
 from p2pfs import Client, errors
-from p2pfs.core.raft.voter_selection import target_voter_count
+from p2pfs.ledger.raft.voter_selection import target_voter_count
 
 DISK_TRANSIENT = ("disk-pull", "disk-full", "disk-hang", "disk-swap")
 SINGLE_DISK = (*DISK_TRANSIENT, "disk-replace")

@@ -16,8 +16,8 @@ from devtools.chaos.workload import Fail
 from devtools.chaos.world import ChaosCluster
 from devtools.harness.linearizability import Operation, is_linear
 from p2pfs import errors
-from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import ABSENT, RowKey, Txn
 
 USERS = 3
 KEYS = 40

@@ -7,7 +7,7 @@ import shutil
 from pathlib import Path
 
 from devtools.harness.cluster import Node, frozen
-from p2pfs.store.metadata_copy import disk_copy
+from p2pfs.metadata_copy import disk_copy
 
 LEDGER = ("ledger*",)
 CONTENT = ("blocks", "packs", "catalog*", "usage*")

@@ -25,11 +25,11 @@ from devtools.harness.network import Network
 from devtools.harness.processes import run
 from devtools.harness.s3 import S3Client, S3Response
 from p2pfs import errors
-from p2pfs.core.meta.ledger import RowKey
-from p2pfs.core.raft.voter_selection import target_voter_count
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.formats.redundancy import Redundancy
 from p2pfs.gateway.common.node_client import NodeClient as LedgerClient
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
+from p2pfs.ledger.raft.voter_selection import target_voter_count
+from p2pfs.ledger.rows import RowKey
 
 DISK_BYTES = 3 << 30
 """Size limit of a node's private disk, a tmpfs that uses memory only as it fills."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from devtools.harness.cluster import wait_until
 from devtools.harness.processes import process_tree
-from p2pfs.linux import lacks_sha_instructions
+from p2pfs.base.linux import lacks_sha_instructions
 
 STARTUP = Path(__file__).with_name("startup")
 WITHOUT_SHA = {"BENCH_WITHOUT_SHA": "1", "OPENSSL_ia32cap": ":~0x20000000", "GODEBUG": "cpu.sha=off"}

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from devtools.dedup.series import ALL, Dataset, Unavailable
 from devtools.dedup.tools import DiskUsage, RunCost, Tool, disk_usage_of, tools
-from p2pfs.core.ipld.import_profile import CHUNKERS
+from p2pfs.formats.ipld.import_profile import CHUNKERS
 
 MIB = 1024 * 1024
 NAMES = [*CHUNKERS, "restic", "borg"]

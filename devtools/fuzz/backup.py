@@ -6,14 +6,14 @@ import io
 import json
 
 from p2pfs import errors
+from p2pfs.backup import ledger_merge
 from p2pfs.client.backup.dump_reader import Dump, temporary_database
-from p2pfs.core import ledger_merge
-from p2pfs.core.meta import ledger_dump
-from p2pfs.core.meta.ledger import Row, RowKey, Txn
-from p2pfs.core.meta.ledger_dump import DumpCheckpoint
-from p2pfs.core.protocol import wire
+from p2pfs.ledger.rows import Row, RowKey, Txn
+from p2pfs.ledger.storage import ledger_dump
+from p2pfs.ledger.storage.ledger_dump import DumpCheckpoint
 from p2pfs.node.handlers.admin import backup
 from p2pfs.node.handlers.admin.ledger import ConflictsRequest
+from p2pfs.protocol import wire
 
 
 class MemoryTable:

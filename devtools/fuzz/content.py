@@ -8,14 +8,14 @@ from itertools import islice
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.ipld import branch, dag, dag_cbor_json, dagpb, hamt, unixfs, varint
-from p2pfs.core.ipld.car import CarReader, frame, header
-from p2pfs.core.ipld.chunker import Chunker
-from p2pfs.core.ipld.cid import CID, DAG_CBOR, DAG_JSON, DAG_PB, RAW
-from p2pfs.core.ipld.dagpb import PBLink
-from p2pfs.core.ipld.import_profile import CHUNKERS, Profile, profile
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.ipld.unixfs import UnixFs
+from p2pfs.formats.ipld import branch, dag, dag_cbor_json, dagpb, hamt, unixfs, varint
+from p2pfs.formats.ipld.car import CarReader, frame, header
+from p2pfs.formats.ipld.chunker import Chunker
+from p2pfs.formats.ipld.cid import CID, DAG_CBOR, DAG_JSON, DAG_PB, RAW
+from p2pfs.formats.ipld.dagpb import PBLink
+from p2pfs.formats.ipld.import_profile import CHUNKERS, Profile, profile
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.formats.ipld.unixfs import UnixFs
 
 _MAX_STEPS = 1000
 """The number of steps of a walk that are checked. A malicious DAG can have any number."""

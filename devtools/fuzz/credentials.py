@@ -8,10 +8,10 @@ from typing import Any
 from urllib.parse import urlencode
 
 from p2pfs import errors
+from p2pfs.access import sessions, tokens
+from p2pfs.access.principal import subject_name, user_name
 from p2pfs.config import oidc
 from p2pfs.config.value_types import Kind
-from p2pfs.core.auth import sessions, tokens
-from p2pfs.core.auth.principal import subject_name, user_name
 from p2pfs.gateway.s3 import sts
 from p2pfs.s3_formats.access import policies
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.core.master_keys import key_text, registry
-from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.crypt import AROUND, directory_index, is_link, segments, without_key
-from p2pfs.crypt.directory_index import IndexRow
-from p2pfs.crypt.links import EncryptedLink
-from p2pfs.crypt.segments import HEADER_BYTES, KEY_BYTES, SEGMENT_BYTES, Cipher
+from p2pfs.buckets.master_keys import key_text, registry
+from p2pfs.formats.crypt import AROUND, directory_index, is_link, segments, without_key
+from p2pfs.formats.crypt.directory_index import IndexRow
+from p2pfs.formats.crypt.links import EncryptedLink
+from p2pfs.formats.crypt.segments import HEADER_BYTES, KEY_BYTES, SEGMENT_BYTES, Cipher
+from p2pfs.ledger.rows import Row, RowKey
 
 KEY = bytes(range(KEY_BYTES))
 """The key of all encrypted inputs in the corpus. The fuzzer plays an attacker who does not know it."""

@@ -10,27 +10,30 @@ from typing import Any, NamedTuple
 from urllib.parse import unquote
 
 from devtools.fuzz.messages import check_pins
-from p2pfs import errors, ini, linux
+from p2pfs import errors
+from p2pfs.access import tokens
+from p2pfs.base import ini, linux
+from p2pfs.catalog.catalog_dump import read_snapshot
+from p2pfs.catalog.pins import Pin
 from p2pfs.client import credentials_file
+from p2pfs.cluster import members_file, revoked_file
+from p2pfs.cluster.swim import revocation
+from p2pfs.cluster.swim.member import Member
 from p2pfs.config import loading
 from p2pfs.config.options import ALL_OPTIONS, Config
-from p2pfs.core.auth import invitation, share_links, tokens
-from p2pfs.core.auth.invitation import InvitationToken
-from p2pfs.core.gitignore import Patterns
-from p2pfs.core.ipld.multihash import SHA2_256, matches, multihash
-from p2pfs.core.json_records import decode
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.pattern_check import PatternCheck, UnmatchedPattern
-from p2pfs.core.source.notes import SourceNotes
-from p2pfs.core.source.origin import Origin
-from p2pfs.core.swim import revocation
-from p2pfs.core.swim.member import Member
+from p2pfs.disks.index.places import Place, record_bytes
+from p2pfs.disks.packs import pack_format
+from p2pfs.disks.packs.pack_format import Window
+from p2pfs.formats.ipld.multihash import SHA2_256, matches, multihash
+from p2pfs.formats.json_records import decode
+from p2pfs.formats.source_notes import SourceNotes
+from p2pfs.local.gitignore import Patterns
+from p2pfs.local.origin import Origin
+from p2pfs.local.pattern_check import PatternCheck, UnmatchedPattern
 from p2pfs.net import certificates
-from p2pfs.store.index.places import Place, record_bytes
-from p2pfs.store.meta import members_file, revoked_file
-from p2pfs.store.meta.catalog_dump import read_snapshot
-from p2pfs.store.packs import pack_format
-from p2pfs.store.packs.pack_format import Window
+from p2pfs.protocol import invitation
+from p2pfs.protocol.invitation import InvitationToken
+from p2pfs.shares import share_links
 
 _folder = tempfile.TemporaryDirectory(prefix="p2pfs-fuzz-")
 

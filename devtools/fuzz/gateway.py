@@ -16,8 +16,8 @@ from p2pfs.gateway.http.parser import Head, RequestReader
 from p2pfs.gateway.ipfs import content_path, headers
 from p2pfs.gateway.ipfs.car_response import EntityBytes
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.pacing.receiving import Inflow
-from p2pfs.s3_formats import cors_xml, lifecycle_rules
+from p2pfs.net.pacing.receiving import Inflow
+from p2pfs.s3_formats import cors_rules, lifecycle_rules
 
 SIZE = 1000
 """The size of the file that ranges refer to."""
@@ -97,7 +97,7 @@ def check_requests(parsed: Requests) -> None:
 def parse_api_body(data: bytes) -> object:
     """Parse the JSON body of an API request, and convert the CORS rules or the lifecycle rule in it."""
     if b"CORSRules" in data:
-        return cors_xml.to_text(cors_xml.parse(data))
+        return cors_rules.to_text(cors_rules.parse(data))
     return lifecycle_rules.with_rule([], json_body.parse_body(data, lifecycle_rules.LifecycleRule))
 
 

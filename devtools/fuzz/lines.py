@@ -7,16 +7,15 @@ import socket
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.auth import rights
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.server import Server, Session
 from p2pfs.net.tls import PeerIdentity
+from p2pfs.protocol import rights, wire
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.wire import Line
 
 PEERS = (
     PeerIdentity("a" * 32, "member", "fuzz", rights.MEMBER_RIGHTS),

@@ -12,27 +12,27 @@ from functools import partial
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.catalog import pins
+from p2pfs.catalog.anti_entropy import format_digests, parse_digests
+from p2pfs.catalog.catalog import Digests
+from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.replicated_catalog import PinResponse
+from p2pfs.catalog.version_refs import DatedRef, ShortCid
 from p2pfs.client import answers, reports
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import encode
-from p2pfs.core.meta import pins
-from p2pfs.core.meta.hlc import MAX_STAMP
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.meta.version_refs import DatedRef, ShortCid
-from p2pfs.core.protocol import arguments, block_batch, wire
-from p2pfs.core.protocol.wire import decode_body
-from p2pfs.core.status import dashboard_stats
-from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
-from p2pfs.core.swim.membership import Membership, SwimTiming
+from p2pfs.cluster.hlc import MAX_STAMP
+from p2pfs.cluster.swim.member import Member, gossip_from_wire, gossip_to_wire
+from p2pfs.cluster.swim.membership import Membership, SwimTiming
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import encode
+from p2pfs.health import dashboard_stats
 from p2pfs.node.handlers import requests
 from p2pfs.node.handlers.pins import list_pins, remove_and_restore
-from p2pfs.node.meta.anti_entropy import format_digests, parse_digests
-from p2pfs.node.meta.replicated_catalog import PinResponse
 from p2pfs.node.pins import resolve_ref
 from p2pfs.node.status import capacity
 from p2pfs.node.status.health import NodeHealth
-from p2pfs.store.meta.catalog import Digests
+from p2pfs.protocol import arguments, block_batch, wire
+from p2pfs.protocol.wire import decode_body
 
 Gossip = tuple[Member, list[Member]]
 SHAPES: list[Any] = [

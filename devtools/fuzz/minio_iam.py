@@ -6,7 +6,7 @@ import contextlib
 
 from p2pfs import errors
 from p2pfs.client.minio_iam import Export, Rights, greatest
-from p2pfs.core.protocol import wire
+from p2pfs.protocol import wire
 
 
 def parse_documents(data: bytes) -> Export:

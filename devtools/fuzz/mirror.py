@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from p2pfs import errors
-from p2pfs.core.meta.ledger import Row
-from p2pfs.core.mirror.source_rows import checked
-from p2pfs.core.protocol import wire
+from p2pfs.ledger.rows import Row
+from p2pfs.mirror.source_rows import checked
+from p2pfs.protocol import wire
 
 
 def parse_row(data: bytes) -> Row:

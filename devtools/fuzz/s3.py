@@ -12,7 +12,7 @@ from p2pfs.gateway.s3 import addressing, form_parser, inputs, signing
 from p2pfs.gateway.s3.handlers import copy_object, post_object
 from p2pfs.gateway.s3.payload import Payload, take_arrived
 from p2pfs.s3_formats import (
-    cors_xml,
+    cors_rules,
     encryption_config,
     lifecycle_xml,
     notification_xml,
@@ -34,7 +34,7 @@ READERS: dict[bytes, Callable[[bytes], object]] = {
     b"<Tagging": xml_documents.read_tagging,
     b"<Lifecycle": lifecycle_xml.read_rules,
     b"<ServerSide": encryption_config.from_xml,
-    b"<CORS": cors_xml.read_rules,
+    b"<CORS": cors_rules.read_rules,
     b"<Notification": notification_xml.read_rules,
     b"<Website": read_website,
     b"<ObjectLock": object_lock_xml.read_configuration,

@@ -5,8 +5,8 @@ from __future__ import annotations
 import io
 
 from p2pfs.client.share import http_reader
-from p2pfs.core.protocol import share_transfer
-from p2pfs.core.protocol.share_transfer import Head
+from p2pfs.shares import share_transfer
+from p2pfs.shares.share_transfer import Head
 
 
 def parse_head(data: bytes) -> Head:

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import re
 
-from p2pfs.core.ipld.cid import CID, DAG_JSON
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.json_records import decode, encode
-from p2pfs.core.protocol import stripe_messages, wire
-from p2pfs.core.redundancy import MAX_DATA, MAX_PARITY, Coding
-from p2pfs.core.stripes import counts, stripe_map
-from p2pfs.core.stripes.counts import StripeCounts
-from p2pfs.core.stripes.stripe_map import MapBlock
+from p2pfs.content.stripes.rules import counts
+from p2pfs.content.stripes.rules.counts import StripeCounts
 from p2pfs.errors import P2pfsError
+from p2pfs.formats.ipld.cid import CID, DAG_JSON
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.formats.json_records import decode, encode
+from p2pfs.formats.redundancy import MAX_DATA, MAX_PARITY, Coding
+from p2pfs.formats.stripes import stripe_map
+from p2pfs.formats.stripes.stripe_map import MapBlock
+from p2pfs.protocol import stripe_messages, wire
 
 
 def parse_map(data: bytes) -> MapBlock:

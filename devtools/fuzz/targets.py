@@ -27,43 +27,43 @@ from devtools.fuzz import (
 )
 from devtools.fuzz.harness import Target
 from p2pfs import errors
+from p2pfs.access import tokens
+from p2pfs.backup import recovery_kit
+from p2pfs.buckets.master_keys import key_text
+from p2pfs.catalog import pins
+from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.replicated_catalog import PinResponse
 from p2pfs.client import credentials_file
 from p2pfs.client.minio_iam import parse as parse_iam_export
+from p2pfs.cluster.clock_file import parse_checkpoint
+from p2pfs.cluster.handshake import parse_hello
+from p2pfs.cluster.swim.member import Member
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
-from p2pfs.core import recovery_kit
-from p2pfs.core.auth import invitation, tokens
-from p2pfs.core.ipld import dagpb, unixfs
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.master_keys import key_text
-from p2pfs.core.meta import pins
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.mirror.messages import Follow, Page
-from p2pfs.core.protocol import block_batch, wire
-from p2pfs.core.protocol.wire import decode_body
-from p2pfs.core.source.notes import SourceNotes
-from p2pfs.core.status import dashboard_stats
-from p2pfs.core.status.alerts import TargetState
-from p2pfs.core.stripes.counts import StripeCounts
-from p2pfs.core.swim.member import Member
-from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.crypt.links import MAX_CHARS
+from p2pfs.content.stripes.rules.counts import StripeCounts
+from p2pfs.disks.json_checksum import add_checksum
 from p2pfs.errors import Malformed, ProtocolError, UsageError
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.links import MAX_CHARS
+from p2pfs.formats.ipld import dagpb, unixfs
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.source_notes import SourceNotes
+from p2pfs.health import dashboard_stats
+from p2pfs.health.alerts import TargetState
+from p2pfs.health.record_file import CAPACITY, HISTORY
+from p2pfs.metadata_copy.position import parse_starts
+from p2pfs.metadata_copy.settings_file import parse_settings
+from p2pfs.metadata_copy.tail import parse_batch
+from p2pfs.mirror.messages import Follow, Page
 from p2pfs.net import certificates
 from p2pfs.node.handlers.admin.ledger import ConflictsRequest
 from p2pfs.node.handlers.requests import OPTIONS
-from p2pfs.node.members.handshake import parse_hello
-from p2pfs.node.meta.replicated_catalog import PinResponse
 from p2pfs.node.mirror.s3.bucket_settings import parse_account
 from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.status.health import NodeHealth
+from p2pfs.protocol import block_batch, invitation, wire
+from p2pfs.protocol.wire import decode_body
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.setup.join import parse_join_response
-from p2pfs.store.json_checksum import add_checksum
-from p2pfs.store.meta.clock_file import parse_checkpoint
-from p2pfs.store.metadata_copy.position import parse_starts
-from p2pfs.store.metadata_copy.settings_file import parse_settings
-from p2pfs.store.metadata_copy.tail import parse_batch
-from p2pfs.store.record_file import CAPACITY, HISTORY
 
 _VERBS = tuple(wire.VERBS) + tuple(wire.RECORDS) + (" ", "\r\n", "%", "%0a", "-", "check", "renew")
 _REPLIES = ("OK ", "PART ", "ERR ", *errors.BY_TOKEN)

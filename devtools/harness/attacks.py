@@ -24,14 +24,14 @@ from pathlib import Path
 
 from devtools.harness.cluster import ROOT
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.hlc import MAX_AHEAD_MS, stamp_of
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.protocol import wire
-from p2pfs.core.swim.member import MAX_INCARNATION, Member, gossip_to_wire
+from p2pfs.catalog.pins import Pin
+from p2pfs.cluster.hlc import MAX_AHEAD_MS, stamp_of
+from p2pfs.cluster.swim.member import MAX_INCARNATION, Member, gossip_to_wire
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.net import certificates, tls
 from p2pfs.net.client_connection import Connection, connect, split_address
+from p2pfs.protocol import wire
 
 GHOSTS = 10_000
 ROWS = 1000

@@ -29,7 +29,7 @@ from typing import Any
 from devtools.harness import forkserver
 from devtools.harness.lifecycle import Started
 from p2pfs import Client, errors
-from p2pfs.core.json_records import encode
+from p2pfs.formats.json_records import encode
 
 ROOT = Path(__file__).resolve().parents[2]
 NODE = ROOT / "bin" / "p2pfs-node"

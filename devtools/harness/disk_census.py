@@ -27,9 +27,9 @@ import blake3
 
 from devtools.harness.block_copies import BlockCopy, copies_of, packed
 from p2pfs import errors
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Multihash
 
 _NAME = re.compile(r"([0-9a-f]{3})/(\1[0-9a-f]{61})(\.blake3)?", re.ASCII)
 _PREFIXES = {None: b"\x12\x20", ".blake3": b"\x1e\x20"}

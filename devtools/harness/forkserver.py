@@ -31,9 +31,9 @@ from devtools.harness.pidfds import open_pidfd
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = {
     "p2pfs-node": (
-        "p2pfs.daemon", "p2pfs.core", "p2pfs.store", "p2pfs.net", "p2pfs.node", "p2pfs.setup", "p2pfs.gateway",
+        "p2pfs.daemon", "p2pfs.formats", "p2pfs.net", "p2pfs.disks", "p2pfs.node", "p2pfs.setup", "p2pfs.gateway",
     ),
-    "p2pfs-cli": ("p2pfs.cli", "p2pfs.core", "p2pfs.crypt", "p2pfs.net", "p2pfs.client"),
+    "p2pfs-cli": ("p2pfs.cli", "p2pfs.formats", "p2pfs.local", "p2pfs.client"),
 }
 """For each command, the module with its `main`, followed by the packages that it eventually imports."""
 MAX_BYTES = 128 * 1024
@@ -120,7 +120,7 @@ def run(
 
 @contextlib.contextmanager
 def _memfd(content: bytes = b"") -> Iterator[IO[bytes]]:
-    from p2pfs import linux  # the server decides for itself when it imports the product
+    from p2pfs.base import linux  # the server decides for itself when it imports the product
 
     with open(linux.memfd_create("standard"), "w+b", buffering=0) as file:
         file.write(content)

@@ -10,7 +10,7 @@ from typing import Any
 
 from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.disk_census import Disk, DiskCensus, MapCopies, catalog, count_stripes, maps_of
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 
 CATALOG_S = 60.0
 POLL_S = 0.5

@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from devtools.harness.lifecycle import Started
 from devtools.harness.loop_disk import NoDisk
-from p2pfs import linux
+from p2pfs.base import linux
 
 SEEK_S = 0.007
 BYTES_PER_S = 200e6

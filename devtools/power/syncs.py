@@ -10,12 +10,12 @@ from devtools.sim.safeguards import Safeguard
 
 VARIABLE = "WITHOUT_SYNC"
 SYNCS = {
-    "block": Safeguard("a block's file", "store.blocks.blockfile", {"os.fdatasync(self._fd)": "pass"}, "plain"),
-    "group": Safeguard("a group commit", "store.blocks.group_commit", {"os.fsync(fd)": "pass"}, "disks"),
-    "pack": Safeguard("a pack", "store.packs.pack_folder", {f"done)\n{' ' * 16}os.fdatasync(fd)": "done)"}, "disks"),
-    "ledger": Safeguard("the ledger", "store.meta.ledger_writer", {"'FULL' if": "'NORMAL' if"}, "plain"),
-    "catalog": Safeguard("the catalog", "store.meta.catalog_schema", {"= FULL": "= NORMAL"}, "plain"),
-    "tail": Safeguard("the metadata's tail", "store.metadata_copy.tail", {"os.fdatasync(fd)": "pass"}, "disks"),
+    "block": Safeguard("a block's file", "disks.blocks.blockfile", {"os.fdatasync(self._fd)": "pass"}, "plain"),
+    "group": Safeguard("a group commit", "disks.blocks.group_commit", {"os.fsync(fd)": "pass"}, "disks"),
+    "pack": Safeguard("a pack", "disks.packs.pack_folder", {f"done)\n{' ' * 16}os.fdatasync(fd)": "done)"}, "disks"),
+    "ledger": Safeguard("the ledger", "ledger.storage.writer", {"'FULL' if": "'NORMAL' if"}, "plain"),
+    "catalog": Safeguard("the catalog", "catalog.schema", {"= FULL": "= NORMAL"}, "plain"),
+    "tail": Safeguard("the metadata's tail", "metadata_copy.tail", {"os.fdatasync(fd)": "pass"}, "disks"),
 }
 
 if __name__ == "__main__":

@@ -16,17 +16,17 @@ from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.scale import prefill, synthetic_node
 from devtools.scale.measure import MIB, ScaleRow, Span
 from devtools.scale.synthetic_node import COUNTERS, COUNTERS_VARIABLE
-from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.placement import SHARDS, Candidate, Placement
-from p2pfs.core.repair.affected_shards import Conditions, duties
-from p2pfs.core.repair.block_decisions import ShardView
-from p2pfs.core.repair.live_block import LiveBlock
-from p2pfs.store.blocks.live_index import LiveIndex
-from p2pfs.store.blocks.live_table import PARTITIONS, LiveTable
-from p2pfs.store.layout import INDEX
+from p2pfs.catalog.pins import Pin
+from p2pfs.disks.index.live_block import LiveBlock
+from p2pfs.disks.index.live_index import LiveIndex
+from p2pfs.disks.index.live_table import PARTITIONS, LiveTable
+from p2pfs.disks.layout import INDEX
+from p2pfs.formats.ipld.balanced import BalancedLayout, DagLink
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.import_profile import profile
+from p2pfs.formats.placement import SHARDS, Candidate, Placement
+from p2pfs.repair.audit.affected_shards import Conditions, duties
+from p2pfs.repair.audit.block_decisions import ShardView
 
 SLOW_S = 6 * 3600
 FILE_BLOCKS = 10_000

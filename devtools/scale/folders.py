@@ -16,7 +16,7 @@ from devtools.harness.cluster import Cluster, wait_until
 from devtools.scale.blocks import SLOW_S
 from devtools.scale.measure import ScaleRow, seconds_of
 from devtools.scale.prefill import fill_objects
-from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 

@@ -11,23 +11,23 @@ from types import SimpleNamespace
 from typing import Any
 
 from devtools.scale.measure import MIB, ScaleRow
-from p2pfs.core.buckets.rows import OBJECT, Object
-from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.meta.ledger import MAX_SEQ, Row, RowKey
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.placement import SHARDS
-from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.core.stripes import stripe_map
-from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.mark.mark import PAGE, Marker
-from p2pfs.node.meta.gc_roots import rows_as_pins
-from p2pfs.node.repair.live_set import MAX_MEMORY_BYTES
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.blocks.live_index import LiveIndex
-from p2pfs.store.blocks.live_table import LiveTable
-from p2pfs.store.meta.ledger_writer import Ledger
+from p2pfs.buckets.rows import OBJECT, Object
+from p2pfs.catalog.pins import Pin
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.index.live_index import LiveIndex
+from p2pfs.disks.index.live_table import LiveTable
+from p2pfs.formats.ipld.balanced import BalancedLayout, DagLink
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.import_profile import profile
+from p2pfs.formats.placement import SHARDS
+from p2pfs.formats.redundancy import Coding, Redundancy
+from p2pfs.formats.stripes import stripe_map
+from p2pfs.formats.stripes.stripe import Stripe
+from p2pfs.ledger.rows import MAX_SEQ, Row, RowKey
+from p2pfs.ledger.storage.writer import Ledger
+from p2pfs.repair.gc_roots import rows_as_pins
+from p2pfs.repair.mark.live_set import MAX_MEMORY_BYTES
+from p2pfs.repair.mark.mark import PAGE, Marker
 
 POLICY = Redundancy(4, 2)
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from devtools.scale.measure import MIB, ScaleRow, Span
-from p2pfs.core.placement import SHARDS, Candidate, Placement
-from p2pfs.core.protocol import wire
-from p2pfs.core.swim.member import gossip_to_wire
+from p2pfs.cluster.swim.member import gossip_to_wire
+from p2pfs.formats.placement import SHARDS, Candidate, Placement
+from p2pfs.protocol import wire
 from tests.sim.swim_world import Reply, SwimNode, SwimWorld
 
 QUIET_S = 31.0

@@ -17,11 +17,11 @@ from devtools.scale.bucket_load import SMALL_BYTES
 from devtools.scale.measure import MIB, ScaleRow, seconds_of
 from devtools.scale.prefill import fill_packs
 from devtools.scale.real_store import SAMPLE, Figure, Store, four_disks
+from p2pfs.buckets.rows import OBJECT
 from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.buckets.rows import OBJECT
-from p2pfs.core.meta.ledger import RowKey
-from p2pfs.core.protocol import object_batch
+from p2pfs.ledger.rows import RowKey
+from p2pfs.protocol import object_batch
 
 WRITERS = 8
 GRACE_S = 60

@@ -13,11 +13,11 @@ from devtools.harness.cluster import Cluster, Node
 from devtools.scale.measure import MIB, ScaleRow, Span, seconds_of
 from devtools.scale.prefill import ROOTS, fill_pins, make_pins
 from p2pfs import Client
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.pins import PARTITIONS, Pin, split_digests
-from p2pfs.core.protocol import wire
-from p2pfs.store.meta.catalog import Catalog
+from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.pins import PARTITIONS, Pin, split_digests
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.protocol import wire
 
 STORES = 100
 DIFFERENCES = (1, 100, 1000)

@@ -13,22 +13,22 @@ from pathlib import Path
 from unittest import mock
 
 from devtools.bench.s3 import key_of
-from p2pfs.core.buckets.rows import OBJECT, Object
-from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.ipld.multihash import SHA2_256, digest_of, multihash
-from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.placement import SHARDS
-from p2pfs.core.raft.log import LogEntry
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.index import block_index
-from p2pfs.store.index.block_index import MAX_RECENT
-from p2pfs.store.layout import SHARD_FOLDERS
-from p2pfs.store.meta.catalog import Catalog
-from p2pfs.store.meta.raft_storage import RaftStorage, encode_command
+from p2pfs.buckets.rows import OBJECT, Object
+from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.pins import Pin
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.index import block_index
+from p2pfs.disks.index.block_index import MAX_RECENT
+from p2pfs.disks.layout import SHARD_FOLDERS
+from p2pfs.disks.set.disk_set import DiskSet
+from p2pfs.formats.ipld.balanced import BalancedLayout, DagLink
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.import_profile import profile
+from p2pfs.formats.ipld.multihash import SHA2_256, digest_of, multihash
+from p2pfs.formats.placement import SHARDS
+from p2pfs.ledger.raft.log import LogEntry
+from p2pfs.ledger.rows import Row, RowKey
+from p2pfs.ledger.storage.raft_storage import RaftStorage, encode_command
 
 LEAF_BYTES = 32
 CACHE_KIB = 1024 * 1024

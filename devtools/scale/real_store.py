@@ -16,7 +16,7 @@ from devtools.harness.s3 import make_key
 from devtools.scale.blocks import SLOW_S
 from devtools.scale.bucket_load import SMALL_BYTES, BucketLoad
 from devtools.scale.measure import MIB, ScaleRow, requests, seconds_of
-from p2pfs.core.repair.audit_schedule import BASELINE_S
+from p2pfs.repair.audit.audit_schedule import BASELINE_S
 
 SAMPLE = 2000
 STRIPE_SAMPLE = 50

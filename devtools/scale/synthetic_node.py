@@ -23,10 +23,12 @@ def main() -> int:
     """Patch the block store and run the node."""
     import p2pfs.patched  # noqa: F401 - must come before the node's modules
     from p2pfs import daemon
-    from p2pfs.node.repair import audit, live_set
-    from p2pfs.node.scrub import scrub
+    from p2pfs.disks.blocks import disk_store, listing
+    from p2pfs.disks.index import live_index
+    from p2pfs.repair.audit import audit
+    from p2pfs.repair.mark import live_set
+    from p2pfs.repair.scrub import scrub
     from p2pfs.setup import command
-    from p2pfs.store.blocks import disk_store, listing, live_index
 
     with open(os.environ[COUNTERS_VARIABLE], "r+b") as file:
         counters = memoryview(mmap.mmap(file.fileno(), 0)).cast("Q")

@@ -18,7 +18,7 @@ from devtools.sim.machines import MIB, Machine
 from devtools.sim.runner import fail
 from p2pfs import errors
 from p2pfs.client.reports import Advice, Status
-from p2pfs.store.disks.registry import read_marker
+from p2pfs.disks.set.registry import read_marker
 
 log = logging.getLogger("sim")
 

@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from devtools.sim.drives import Drive
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Multihash
 
 MOST_LOSSES = 2
 _MAP_START = b'{"code":"rs-'

@@ -15,8 +15,8 @@ from devtools.sim.themes import Layout
 from devtools.sim.workload import BUCKET, Unanswered, Workload
 from p2pfs import errors
 from p2pfs.client.reports import Status
-from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.redundancy import Coding
+from p2pfs.formats.ipld.multihash import Multihash
+from p2pfs.formats.redundancy import Coding
 
 
 class Checks:

@@ -18,8 +18,8 @@ from devtools.harness.block_copies import BlockCopy, block_copies, records
 from devtools.sim import threads
 from devtools.sim.delays import DELAYS
 from devtools.sim.loop import LOOP
-from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.store import layout
+from p2pfs.disks import layout
+from p2pfs.formats.ipld.multihash import Multihash
 
 FOLDER = "p2pfs"
 """The directory of the node, below the mount point."""

@@ -36,29 +36,30 @@ from devtools.sim import network, threads
 from devtools.sim.delays import DELAYS
 from devtools.sim.drives import DRIVES
 from devtools.sim.loop import LOOP, Process
-from p2pfs import daemon, green, logs
+from p2pfs import daemon, green
+from p2pfs.base import logs
+from p2pfs.buckets.turns import Turns
 from p2pfs.cli.invocation import Invocation
+from p2pfs.cluster import cluster_clock
 from p2pfs.config import machine
-from p2pfs.core.buckets.turns import Turns
-from p2pfs.core.ipld.multihash import Buffer, Multihash, multihash
+from p2pfs.disks import age_clock, datadir
+from p2pfs.disks.blocks import direct_io, group_commit
+from p2pfs.disks.set.disk_identity import Directory
+from p2pfs.formats.ipld.multihash import Buffer, Multihash, multihash
 from p2pfs.gateway.buckets import backend
 from p2pfs.gateway.common import block_loader, siblings
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http import streaming
 from p2pfs.gateway.http import threads as gateway_threads
 from p2pfs.net import bulk_tls, certificates, listen, socket_sink, timeouts, tls
-from p2pfs.node.disks.reports import HardwareWatch
 from p2pfs.node.handlers.admin import disks, status
 from p2pfs.node.handlers.pins import edit_pins
-from p2pfs.node.meta import cluster_clock
 from p2pfs.node.status import diagnostics
-from p2pfs.store import age_clock, datadir
-from p2pfs.store.blocks import direct_io, group_commit
-from p2pfs.store.disks.disk_identity import Directory
+from p2pfs.repair.disks.reports import HardwareWatch
 
 EPOCH_S = 1_704_067_200
 """The start of 2024, which is the wall clock at the monotonic time 0."""
-PACKAGES = "node", "client", "gateway.s3", "cli", "setup"
+PACKAGES = "node", "disks", "client", "local", "formats.crypt", "gateway.s3", "cli", "setup"
 
 MODULE_STATE: list[tuple[dict[str, Any], str, Callable[[], object]]] = [
     (vars(age_clock), "_BOOT_NS", lambda: time.time_ns() - age_clock.since_boot_ns()),

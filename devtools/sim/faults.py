@@ -18,7 +18,7 @@ from devtools.sim.gate import Gate
 from devtools.sim.loop import LOOP
 from devtools.sim.machines import MIB, Machine
 from devtools.sim.themes import Layout
-from p2pfs.store.disks.registry import FORGOTTEN
+from p2pfs.disks.set.registry import FORGOTTEN
 
 log = logging.getLogger("sim")
 

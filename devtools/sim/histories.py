@@ -28,10 +28,10 @@ from devtools.sim.network import NETWORK
 from devtools.sim.runner import fail
 from devtools.sim.themes import choose, some_of
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta import hlc
-from p2pfs.core.meta.pins import Key
+from p2pfs.catalog.pins import Key
+from p2pfs.cluster import hlc
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
 log = logging.getLogger("sim")
 

@@ -19,6 +19,7 @@ from devtools.sim.drives import FOLDER, Drive
 from devtools.sim.loop import LOOP, Process, Signal, in_background, wait_for
 from devtools.sim.network import NETWORK, Socket, TlsContext
 from p2pfs import Client, cli, daemon, errors, green
+from p2pfs.base.systemd import Notifier
 from p2pfs.config import Config, load
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS, STAMP_BYTES
@@ -29,7 +30,6 @@ from p2pfs.gateway.s3.application import S3Application
 from p2pfs.node import gateway_child, gateway_process
 from p2pfs.node.node import Node
 from p2pfs.node.services import Services
-from p2pfs.systemd import Notifier
 
 MIB = 1 << 20
 LARGE = 1 << 36

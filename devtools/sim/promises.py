@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from devtools.sim.census import Census, Losses, short
 from devtools.sim.drives import DRIVES, Drive
 from devtools.sim.runner import fail
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Multihash
 
 log = logging.getLogger("sim")
 

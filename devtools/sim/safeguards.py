@@ -44,7 +44,7 @@ def _functions(scope: CodeType) -> Iterator[CodeType]:
             yield from [code] if code.co_flags & inspect.CO_OPTIMIZED else _functions(code)
 
 
-_RULE, _REMOVER = "core.repair.removal", "node.repair.remover"
+_RULE, _REMOVER = "repair.removal", "repair.remover"
 
 SAFEGUARDS = {
     "horizon-first": Safeguard("the horizon is read before the stripes (fceffe74)", _REMOVER, {
@@ -55,7 +55,7 @@ SAFEGUARDS = {
         "view._replace(live=live, stripes=stripes)":
         "view._replace(stripes=stripes, live=live | {it: live[it]._replace(replicas=0) for it in stripes})",
     }, "stripes"),
-    "just-joined": Safeguard("second copies stay just after a node joins (6712c8e3)", "node.disks.block_mover", {
+    "just-joined": Safeguard("second copies stay just after a node joins (6712c8e3)", "repair.disks.block_mover", {
         "        holds = self._audit.remover": "        if rebalancer._needs.members == 1:\n"
         "            surplus = [it._replace(fresh=frozenset(it.id for it in self._disks.disks)) for it in surplus]\n"
         "        holds = self._audit.remover",
@@ -74,23 +74,23 @@ SAFEGUARDS = {
         "view.stripes.get(proposal.block, ())": "view.stripes.get(proposal.block, ())[:1]",
     }, "stripes"),
     "grace": Safeguard("garbage is older than `gc_grace`", _RULE, {" and token <= cutoff_ns": ""}, "garbage"),
-    "all-catalogs": Safeguard("no garbage goes while a member is away", "node.repair.sweep", {
+    "all-catalogs": Safeguard("no garbage goes while a member is away", "repair.sweep", {
         "gc.blocker() or gc.sync_with_all() or gc.blocker() or unknown_writes": "''",
     }, "absence"),
-    "renewal": Safeguard("a block that is stored again is renewed", "store.blocks.leases", {
+    "renewal": Safeguard("a block that is stored again is renewed", "disks.blocks.leases", {
         "        blockfile.renew(path)\n": "",
         "max(stamp_ns(), self.renewed_ns(block, info) + 2)": "0",
     }, "garbage"),
-    "packed-renewal": Safeguard("so is one in a pack", "store.packs.records", {
+    "packed-renewal": Safeguard("so is one in a pack", "disks.packs.records", {
         "return self.index.renew(block)": "return True",
     }, "garbage"),
     "drain": Safeguard("a drain waits until the blocks are elsewhere", "node.status.drain", {
         "services.audit.is_drained and not": "not",
     }, "moves"),
-    "quorum": Safeguard("a store waits for its write quorum", "node.members.cluster_view", {
+    "quorum": Safeguard("a store waits for its write quorum", "cluster.cluster_view", {
         "sum(not member.drains for member in self.members())))": "1 + len(self.live_peers())))",
     }, "members"),
-    "read-index": Safeguard("a read of a bucket first catches up with the leader", "node.meta.proposer", {
+    "read-index": Safeguard("a read of a bucket first catches up with the leader", "ledger.proposer", {
         "        self.sync()\n        self._check_open()": "        self._check_open()",
     }, "buckets"),
 }

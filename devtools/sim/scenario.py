@@ -19,11 +19,12 @@ from devtools.sim.loop import LOOP, Process, in_background
 from devtools.sim.themes import CATALOG, choose, some_of, theme_of
 from devtools.sim.workload import Workload
 from p2pfs import errors
-from p2pfs.node.mark import walk
-from p2pfs.node.repair import checkpoint, live_set, stripe_audit
-from p2pfs.store.blocks import disk_store
-from p2pfs.store.disks import rebalance
-from p2pfs.store.packs import appender, pack_format
+from p2pfs.disks.blocks import disk_store
+from p2pfs.disks.packs import appender, pack_format
+from p2pfs.disks.set import rebalance
+from p2pfs.repair.audit import checkpoint
+from p2pfs.repair.mark import live_set, walk
+from p2pfs.repair.stripes import stripe_audit
 
 log = logging.getLogger("sim")
 

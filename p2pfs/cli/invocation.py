@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors, units
 from p2pfs.cli.output import Output, mentions, silence_stdout, without_secrets
-from p2pfs.crypt import without_key
+from p2pfs.formats.crypt import without_key
 
 if TYPE_CHECKING:
     from p2pfs.client import Client
@@ -181,7 +181,7 @@ def _on_alarm(signum: int, frame: object) -> None:
 
 def jsonable(value: Any) -> Any:
     """Convert a typed response to JSON-compatible values."""
-    from p2pfs.core.json_records import encode
+    from p2pfs.formats.json_records import encode
 
     return encode(value)
 

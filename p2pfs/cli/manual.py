@@ -5,7 +5,8 @@ from __future__ import annotations
 import pydoc
 from pathlib import Path
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
 from p2pfs.cli.invocation import Invocation
 
 INDEX = "readme"

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.terminal import message, printable
+from p2pfs.base.terminal import message, printable
 
 if TYPE_CHECKING:
     from p2pfs.client.answers import Progress
@@ -283,7 +283,7 @@ def without_secrets(text: str) -> str:
     """Cut the share links in a text after their ids."""
     if "/share/" not in text:
         return text
-    from p2pfs.core.auth.share_links import redacted
+    from p2pfs.shares.share_links import redacted
 
     return redacted(text)
 
@@ -291,7 +291,7 @@ def without_secrets(text: str) -> str:
 def print_stderr(text: str) -> None:
     """Print a line on standard error. A write error is ignored, so it cannot affect the results or exit code."""
     if "JOURNAL_STREAM" in os.environ:
-        from p2pfs.logs import mark_as_error
+        from p2pfs.base.logs import mark_as_error
 
         text = mark_as_error(text)  # remarks are not printed to the journal, so this is a failure
     try:

@@ -7,7 +7,7 @@ import itertools
 import re
 
 from p2pfs.cli.usage import PROGRAM, USAGE, verb_usages
-from p2pfs.crypt import without_key
+from p2pfs.formats.crypt import without_key
 
 SYNONYMS = {
     "add": "store", "put": "store", "upload": "store", "push": "store", "backup": "store", "pin": "store",

@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.client.parity_answers import ConvertStep, Copy, Parity, StripePlacement, Stripes, Survives
-from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.ipld.cid import CID
+from p2pfs.disks.disk_report import DiskReport
+from p2pfs.formats.ipld.cid import CID
 
 
 class Progress(NamedTuple):

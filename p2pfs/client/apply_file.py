@@ -6,10 +6,11 @@ import os
 import re
 from collections.abc import Callable
 
-from p2pfs import errors, ini
-from p2pfs.core.json_records import encode
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.declarations import DOCUMENTS, MAX_DECLARATIONS, SETTINGS, Declaration
+from p2pfs import errors
+from p2pfs.base import ini
+from p2pfs.buckets.declarations import DOCUMENTS, MAX_DECLARATIONS, SETTINGS, Declaration
+from p2pfs.formats.json_records import encode
+from p2pfs.protocol import wire
 
 MAX_BYTES = 1000 * 1000
 """Limits each file, and all values together, which must fit into one request."""

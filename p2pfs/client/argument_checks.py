@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 
 C = TypeVar("C", bound=type[Any])
 Ref = str | CID | os.PathLike[str]

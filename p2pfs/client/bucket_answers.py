@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.core.file_selection import SkippedEntry
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.tree_change import Change
-from p2pfs.core.pattern_check import UnmatchedPattern
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.tree_change import Change
+from p2pfs.local.file_selection import SkippedEntry
+from p2pfs.local.pattern_check import UnmatchedPattern
 
 
 class ObjectVersion(NamedTuple):

@@ -10,7 +10,7 @@ from p2pfs.client.part_files import local_errors
 from p2pfs.client.reports import Granted, Signed
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.json_records import decode
+from p2pfs.formats.json_records import decode
 
 
 def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, folder: str) -> Granted:

@@ -15,8 +15,9 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from p2pfs import errors, ini
-from p2pfs.core.auth import key_format
+from p2pfs import errors
+from p2pfs.access import key_format
+from p2pfs.base import ini
 
 MAX_BYTES = 256 * 1024
 _PAIRS = (

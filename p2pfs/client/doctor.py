@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from p2pfs.client.client import Client
 from p2pfs.client.reports import Facts, Status
-from p2pfs.core.json_records import encode
-from p2pfs.core.problems import KIT_ADVICE
-from p2pfs.core.status.digest import digest
-from p2pfs.core.status.duplicate_members import RENAME_ADVICE
+from p2pfs.formats.json_records import encode
+from p2pfs.formats.problems import KIT_ADVICE
+from p2pfs.health.digest import digest
+from p2pfs.health.duplicate_members import RENAME_ADVICE
 from p2pfs.units import format_duration, format_size
 
 MAX_CLOCK_SKEW_S = 10.0

@@ -19,17 +19,17 @@ from p2pfs.client.download.partial_directory import is_unfinished
 from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.json_records import decode
-from p2pfs.core.source.origin import Origin
-from p2pfs.crypt import directory_index
-from p2pfs.crypt.directory_index import IndexRow
-from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.crypt.links import EncryptedLink
-from p2pfs.crypt.notes import unseal
+from p2pfs.formats.crypt import directory_index
+from p2pfs.formats.crypt.directory_index import IndexRow
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.links import EncryptedLink
+from p2pfs.formats.crypt.notes import unseal
+from p2pfs.formats.json_records import decode
+from p2pfs.local.origin import Origin
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update_directory import Updated
-    from p2pfs.core.ipld.tree_change import Change
+    from p2pfs.formats.ipld.tree_change import Change
 
 
 class LinkTarget(NamedTuple):

@@ -9,12 +9,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
+from p2pfs.base.secret_files import is_mounted_secret
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.settings import KEY_SOURCES, MAX_BYTES, Settings, read_settings
-from p2pfs.secret_files import is_mounted_secret
 
 if TYPE_CHECKING:
-    from p2pfs.crypt.links import EncryptedLink
+    from p2pfs.formats.crypt.links import EncryptedLink
 
 Passphrase = str | bytes | Callable[[], str | bytes]
 
@@ -50,7 +50,7 @@ class Secrets:
         """Return the root key of a link. Raises what `key_file` and `passphrase` raise."""
         if link.kind == "link":
             return link.value
-        from p2pfs.crypt import keys
+        from p2pfs.formats.crypt import keys
 
         if link.kind == "key-file":
             return keys.key_from_file(self.key_file(), link.value)
@@ -119,7 +119,7 @@ def read_secret_file(path: str) -> bytes:
 
 def read_key_file(path: str) -> bytes:
     """Return the 32-byte secret in a key file. Raises NotFound, Refused, UsageError."""
-    from p2pfs.crypt.keys import parse_key_file
+    from p2pfs.formats.crypt.keys import parse_key_file
 
     try:
         return parse_key_file(read_secret_file(path))

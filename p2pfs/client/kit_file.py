@@ -6,10 +6,10 @@ import os
 from collections.abc import Callable
 
 from p2pfs import errors
+from p2pfs.backup import recovery_kit
+from p2pfs.backup.recovery_kit import ENCRYPTED_HEADER, Kit
 from p2pfs.client.part_files import local_errors
-from p2pfs.core import recovery_kit
-from p2pfs.core.recovery_kit import ENCRYPTED_HEADER, Kit
-from p2pfs.crypt import key_export
+from p2pfs.formats.crypt import key_export
 
 
 def is_kit(path: str) -> bool:

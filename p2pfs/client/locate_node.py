@@ -47,7 +47,7 @@ def _resolve_source(
         raise errors.UsageError(f"{names[0]} and {names[1]} both select a node; give only one")
     clusters = read().clusters
     if cluster not in clusters:
-        from p2pfs import ini
+        from p2pfs.base import ini
 
         hint = ini.did_you_mean(cluster, clusters) if clusters else ", nor any other"
         raise errors.UsageError(f"{names[1]}: {settings_path()} has no [cluster {cluster}]{hint}")

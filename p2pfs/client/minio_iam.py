@@ -21,10 +21,10 @@ from collections.abc import Iterator, Sequence, Set
 from typing import Annotated, Any, Literal, NamedTuple
 
 from p2pfs import errors
+from p2pfs.access import key_format
+from p2pfs.buckets.names import is_bucket_name
 from p2pfs.client.credentials_file import Credentials, parse_expiry
-from p2pfs.core.auth import key_format
-from p2pfs.core.buckets.names import is_bucket_name
-from p2pfs.core.json_records import Key, at_most, decode
+from p2pfs.formats.json_records import Key, at_most, decode
 
 MAX_PATTERNS = 1000
 """The most actions, resources and prefixes in a key's policies. The time grows with its square."""

@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import re
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
 from p2pfs.client import credentials_file
 from p2pfs.net import pem
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from p2pfs.core.json_records import encode
+from p2pfs.formats.json_records import encode
 
 
 def as_json(answer: Any) -> Any:

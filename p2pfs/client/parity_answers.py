@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 
 
 class Survives(NamedTuple):

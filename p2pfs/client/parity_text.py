@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from p2pfs import errors
 from p2pfs.client.parity_answers import Parity, Stripes, Survives
-from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.core.stripes import counts
-from p2pfs.core.stripes.survival import Survival
+from p2pfs.content.stripes.rules import counts
+from p2pfs.content.stripes.rules.survival import Survival
+from p2pfs.formats.redundancy import Coding, Redundancy
 
 
 def survives_text(survives: Survives) -> str:

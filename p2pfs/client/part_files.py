@@ -17,8 +17,8 @@ import time
 from collections.abc import Iterator
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.local_nodes import check_not_of_node
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.local.node_files import check_not_of_node
 
 PART_SUFFIX = ".p2pfs-part"
 LOCK_WAIT_S = 3.0

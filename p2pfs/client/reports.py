@@ -6,11 +6,11 @@ from typing import NamedTuple
 
 from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.client.parity_answers import ConvertStep, Parity, ParityNote, Stripes
-from p2pfs.core.audit_counts import AuditCounts
-from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.mirror.reports import MirroredBy, MirrorState
-from p2pfs.core.raft.group_view import LedgerView
+from p2pfs.disks.disk_report import DiskReport
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.ledger.raft.group_view import LedgerView
+from p2pfs.mirror.reports import MirroredBy, MirrorState
+from p2pfs.repair.audit.audit_counts import AuditCounts
 
 
 class AuditStep(NamedTuple):

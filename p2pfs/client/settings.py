@@ -68,7 +68,7 @@ def read_settings(path: str | None = None) -> Settings:
 
 
 def _parse(data: bytes, path: str) -> Settings:
-    from p2pfs import ini  # imported late, since few users have the file
+    from p2pfs.base import ini  # imported late, since few users have the file
 
     def read_local_path(text: str) -> str | None:
         return ini.read_path(text) if text else None
@@ -96,7 +96,7 @@ def _parse(data: bytes, path: str) -> Settings:
 
 
 def _read_node(text: str) -> str:
-    from p2pfs import ini
+    from p2pfs.base import ini
     from p2pfs.client.rpc.connection_pool import is_socket_path
 
     return ini.read_path(text) if text and is_socket_path(text) else text

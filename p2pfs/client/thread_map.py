@@ -8,7 +8,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 
-from p2pfs.crypt.segments import SEGMENT_BYTES
+from p2pfs.formats.crypt.segments import SEGMENT_BYTES
 
 THREADS = min(4, os.cpu_count() or 1)
 MAX_BUFFERED = 2

@@ -7,7 +7,8 @@ import os
 import re
 from collections.abc import Iterable, Iterator
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
 
 MAX_ENTRIES = 1024
 """The limit on what the braces of one value may expand to."""

@@ -13,13 +13,14 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
+from p2pfs.base.ini import Setting
+from p2pfs.base.secret_files import require_private
 from p2pfs.config import oidc, value_types
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS, WEBHOOK_OPTIONS, Config, Option
 from p2pfs.config.value_types import Secret
 from p2pfs.config.webhooks import Webhook
-from p2pfs.ini import Setting
-from p2pfs.secret_files import require_private
 
 MAX_FILE_BYTES = 1 << 20
 MAX_SOCKET_PATH = 107

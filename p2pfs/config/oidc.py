@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
+from p2pfs.base.terminal import is_text
 from p2pfs.config import list_syntax, value_types
 from p2pfs.config.value_types import Kind, is_url
-from p2pfs.terminal import is_text
 
 MAX_CHARS = 16_384
 FILES = ("secret_file", "ca_file", "jwks_file")

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Generic, TypeVar
 from urllib.parse import urlsplit
 
-from p2pfs import errors, ini, units
+from p2pfs import errors, units
+from p2pfs.base import ini
 from p2pfs.config import list_syntax
 
 T = TypeVar("T")

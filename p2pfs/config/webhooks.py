@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
 from p2pfs.config import list_syntax
 from p2pfs.config.value_types import PATH, Kind, is_url
 

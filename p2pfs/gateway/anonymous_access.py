@@ -10,19 +10,19 @@ from collections.abc import Generator, Mapping
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
+from p2pfs.access.principal import ANONYMOUS
+from p2pfs.buckets.names import SCHEME, split_name, split_version
+from p2pfs.buckets.rows import OBJECT, BucketInfo, to_object
 from p2pfs.client.answers import Entry, Explanation, Placement, Stat, Transfer
 from p2pfs.client.argument_checks import Ref, ref_text
 from p2pfs.client.reports import Status
 from p2pfs.client.rpc.calls import ResponseStream
-from p2pfs.core.auth.principal import ANONYMOUS
-from p2pfs.core.buckets.names import SCHEME, split_name, split_version
-from p2pfs.core.buckets.rows import OBJECT, BucketInfo, to_object
-from p2pfs.core.ipld.cid import begins_with_cid
-from p2pfs.core.meta.ledger import RowKey
-from p2pfs.core.problems import OBJECTS_FOLLOW
+from p2pfs.formats.ipld.cid import begins_with_cid
+from p2pfs.formats.problems import OBJECTS_FOLLOW
 from p2pfs.gateway.common.caller_node import CallerNode, Checks
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
+from p2pfs.ledger.rows import RowKey
 from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.access.policy_conditions import Value, tag_value
 

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.auth.principal import Principal
-from p2pfs.core.buckets.names import SCHEME
+from p2pfs.access.principal import Principal
+from p2pfs.buckets.names import SCHEME
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.authentication import token_of
 from p2pfs.gateway.common.caller_node import Checks

@@ -13,7 +13,8 @@ import ssl
 import sys
 from typing import TYPE_CHECKING
 
-from p2pfs import green, logs, out_of_memory
+from p2pfs import green
+from p2pfs.base import logs, out_of_memory
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.settings import GatewaySettings
 from p2pfs.gateway.common.siblings import SIBLINGS
@@ -22,9 +23,9 @@ from p2pfs.gateway.http.proxies import Proxies
 from p2pfs.gateway.http.server import HttpServer, tls_context
 from p2pfs.gateway.http.threads import BODY_THREADS, SPOOL
 from p2pfs.gateway.web.event_stream import FEED
+from p2pfs.net.pacing.spool import SpoolLimits
 from p2pfs.net.pem import load_chain
 from p2pfs.net.tls import load_pem
-from p2pfs.pacing.spool import SpoolLimits
 
 if TYPE_CHECKING:
     from p2pfs.gateway.router import Router

@@ -18,9 +18,7 @@ from werkzeug.exceptions import HTTPException
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.core.auth import share_links
-from p2pfs.core.auth.principal import ANONYMOUS, NO_RIGHTS, Principal
-from p2pfs.core.auth.rights import Right
+from p2pfs.access.principal import ANONYMOUS, NO_RIGHTS, Principal
 from p2pfs.gateway import api
 from p2pfs.gateway.anonymous_access import GuardedNode
 from p2pfs.gateway.common.authentication import PRINCIPAL, Authenticator, isolate
@@ -36,6 +34,8 @@ from p2pfs.gateway.http.streaming import RangeBody
 from p2pfs.gateway.ipfs import handler as ipfs
 from p2pfs.gateway.share import handler as share
 from p2pfs.gateway.web import console_pages, event_stream, health_and_metrics, login
+from p2pfs.protocol.rights import Right
+from p2pfs.shares import share_links
 
 log = logging.getLogger(__name__)
 

@@ -19,8 +19,7 @@ from wsgiref.types import WSGIEnvironment
 from werkzeug.http import HTTP_STATUS_CODES
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.names import is_bucket_name
+from p2pfs.buckets.names import is_bucket_name
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common import html_template
 from p2pfs.gateway.common.authentication import has_session_cookie
@@ -34,6 +33,7 @@ from p2pfs.gateway.s3.auth import authorization
 from p2pfs.gateway.s3.handlers import cors, get_object
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats.error_codes import ERROR_CODES, S3Error, code_for
 from p2pfs.s3_formats.website_config import REDIRECT_LOCATION
 

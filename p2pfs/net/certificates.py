@@ -24,8 +24,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from p2pfs.core.auth import rights
-from p2pfs.core.auth.rights import Right
+from p2pfs.protocol import rights
+from p2pfs.protocol.rights import Right
 
 Key = Ed25519PrivateKey
 PublicKey = Ed25519PublicKey

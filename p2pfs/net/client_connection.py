@@ -8,10 +8,10 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
-from p2pfs.core.protocol import wire
 from p2pfs.net import dns
 from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.timeouts import PollPeer, no_poll
+from p2pfs.protocol import wire
 
 if TYPE_CHECKING:
     import ssl

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors, metrics
-from p2pfs.core.repair.rate_limit import RateLimit
+from p2pfs.base.rate_limit import RateLimit
 from p2pfs.net.tls import PeerIdentity
 
 log = logging.getLogger(__name__)

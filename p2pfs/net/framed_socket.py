@@ -20,9 +20,9 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.protocol import wire
 from p2pfs.net.socket_sink import SocketSink, limit_unsent
 from p2pfs.net.timeouts import AckTracker, PollPeer, SendTimer, TimeLimits, has_unacked_data, no_poll
+from p2pfs.protocol import wire
 
 if TYPE_CHECKING:
     from p2pfs.net.bulk_tls import BodyThreads, Transport

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from typing import Any
 
 from p2pfs import errors, metrics
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net import connection_limits
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.tls import PeerIdentity
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.wire import Line
 
 
 class Session:

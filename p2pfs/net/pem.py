@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from p2pfs import linux
+from p2pfs.base import linux
 
 if TYPE_CHECKING:
     import ssl

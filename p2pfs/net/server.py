@@ -18,11 +18,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from p2pfs import errors, metrics
-from p2pfs.core.auth import rights
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.fair_share import FairShare
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.base.fair_share import FairShare
 from p2pfs.net import connection_limits, listen, tls
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import Connection
@@ -30,6 +26,9 @@ from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient
 from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.handler_session import Session
 from p2pfs.net.tls import PeerFilter, PeerIdentity
+from p2pfs.protocol import rights, wire
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.wire import Line
 
 MESSAGE_WEIGHTS = {"HAVE": 1 / 3, "LOCATE": 1 / 3, "DISCARD": 1.0, "PIN": 2.0}
 """The relative cost of a message byte, charged against `connection_limits.MESSAGE_BYTES_PER_S`. Other control verbs

@@ -8,7 +8,7 @@ import socket
 import termios
 from collections.abc import Callable
 
-from p2pfs import linux
+from p2pfs.base import linux
 from p2pfs.net.timeouts import queued_bytes
 
 MAX_UNSENT_BYTES = 1280 * 1024

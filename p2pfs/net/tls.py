@@ -23,10 +23,10 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.core.auth import invitation, rights
-from p2pfs.core.auth.rights import Right
+from p2pfs.base.secret_files import require_private
 from p2pfs.net.pem import checked, in_memory, load_chain
-from p2pfs.secret_files import require_private
+from p2pfs.protocol import invitation, rights
+from p2pfs.protocol.rights import Right
 
 PEM = "-----BEGIN "
 """The prefix that distinguishes PEM text from a path."""

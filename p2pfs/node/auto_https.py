@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from p2pfs.access import https_trust
 from p2pfs.config import Config, split_address
 from p2pfs.config.value_types import is_ip, is_wildcard
-from p2pfs.core.auth import https_trust
 from p2pfs.net import https_certificates
 from p2pfs.net.https_certificates import LOCALHOST, PERIOD_S, Scope
 

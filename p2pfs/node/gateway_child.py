@@ -17,7 +17,8 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from p2pfs import errors, green, linux, metrics
+from p2pfs import errors, green, metrics
+from p2pfs.base import linux
 
 LISTENER_FD = 3
 """The descriptor on which the process inherits the listening socket, as with systemd (sd_listen_fds(3))."""

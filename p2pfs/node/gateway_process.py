@@ -11,14 +11,14 @@ from typing import Literal
 
 from p2pfs import errors, green
 from p2pfs.config import Config
-from p2pfs.core.problems import Advice, Problem
+from p2pfs.disks.layout import TEMP
+from p2pfs.formats.problems import Advice, Problem
 from p2pfs.net.listen import has_lost_address, listen_tcp
+from p2pfs.net.pacing.spool import SpoolLimits
 from p2pfs.net.server import control_slots
 from p2pfs.node.gateway_child import COUNTS_FD, STAMP_FD, TICK_S, GatewayChild
 from p2pfs.node.listeners import lost_address_text, options_with_host
-from p2pfs.node.worker import Worker
-from p2pfs.pacing.spool import SpoolLimits
-from p2pfs.store.layout import TEMP
+from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
 

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from p2pfs.core.auth.key_format import KEY_USE
-from p2pfs.core.buckets import events
-from p2pfs.core.buckets.rows import BUCKET
-from p2pfs.core.meta.ledger import MIRROR, Txn
-from p2pfs.store.meta.bucket_quotas import Quotas
-from p2pfs.store.meta.dead_links import DeadLinks
-from p2pfs.store.meta.event_outbox import BACKLOGS, Outbox
-from p2pfs.store.meta.ledger_rules import Rules
-from p2pfs.store.meta.promoted_buckets import MirroredBuckets
+from p2pfs.access.key_format import KEY_USE
+from p2pfs.buckets.events import events
+from p2pfs.buckets.events.event_outbox import BACKLOGS, Outbox
+from p2pfs.buckets.quotas import Quotas
+from p2pfs.buckets.rows import BUCKET
+from p2pfs.ledger.rows import MIRROR, Txn
+from p2pfs.ledger.storage.rules import Rules
+from p2pfs.mirror.mirrored_buckets import MirroredBuckets
+from p2pfs.shares.dead_links import DeadLinks
 
 
 def ledger_rules(max_backlog: Callable[[], int]) -> Rules:

@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from p2pfs.config import ALL_OPTIONS, Config, split_address
-from p2pfs.core.problems import Advice, Problem
+from p2pfs.disks.local_store import LocalStore
+from p2pfs.formats.problems import Advice, Problem
 from p2pfs.net.server import Server
-from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.node.worker import Worker
+from p2pfs.worker import Worker
 
 INTERVAL_S = 2.0
 

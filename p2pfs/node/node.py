@@ -9,88 +9,88 @@ import time
 from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
+from p2pfs.access.access_keys import AccessKeys
+from p2pfs.access.identity import Identity, check_data_dir, new_node_remedy, warn_if_id_unset
+from p2pfs.access.invitations import Invitations
+from p2pfs.access.revoker import Revoker
+from p2pfs.buckets.bucket_objects import Objects
+from p2pfs.buckets.events.notifier import Notifier, prepare_senders
+from p2pfs.buckets.lifecycle_worker import LifecycleWorker
+from p2pfs.buckets.master_keys.keyring import Keyring
+from p2pfs.buckets.master_keys.master_key_worker import MasterKeyWorker
+from p2pfs.buckets.master_keys.master_keys import MasterKeys
+from p2pfs.buckets.master_keys.recovery_keys import RecoveryKeys
+from p2pfs.catalog.anti_entropy import AntiEntropy
+from p2pfs.catalog.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
+from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
+from p2pfs.catalog.tail_writer import TailWriter
+from p2pfs.cluster.clock_file import load_checkpoint, save_checkpoint
+from p2pfs.cluster.cluster_clock import ClusterClock
+from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.cluster.gossip import Gossip
+from p2pfs.cluster.handshake import Caller, new_instance
+from p2pfs.cluster.members_file import COPIES, has_other_members, is_list_lost, load_members
+from p2pfs.cluster.membership_saver import MembershipSaver
+from p2pfs.cluster.peer_registry import Peers
+from p2pfs.cluster.reverse_dial import ReverseDialer
+from p2pfs.cluster.revoked_file import load_revoked, repair_revoked
+from p2pfs.cluster.swim.member import Member, default_zone
+from p2pfs.cluster.swim.membership import MemberChange, Membership, SwimTiming
+from p2pfs.cluster.swim.revocation import Revocations
 from p2pfs.config import Config
-from p2pfs.core.problems import KIT_ADVICE
-from p2pfs.core.redundancy import parity_replicas
-from p2pfs.core.repair.audit_schedule import AuditWork
-from p2pfs.core.swim.member import Member, default_zone
-from p2pfs.core.swim.membership import MemberChange, Membership, SwimTiming
-from p2pfs.core.swim.revocation import Revocations
+from p2pfs.content.block_leases import Uncommitted
+from p2pfs.content.blocks_in_flight import busy_disks, choose_page_size, scale_pools
+from p2pfs.content.fetch_block import Fetcher
+from p2pfs.content.reading.reader import Reader
+from p2pfs.content.reading.small_reads import SmallReader
+from p2pfs.content.replicate import Replicator
+from p2pfs.content.stripes.components import StripeStore
+from p2pfs.content.upload import Uploads
+from p2pfs.conversion.pending_records import PendingRecords
+from p2pfs.disks.buffers import BufferPool
+from p2pfs.disks.datadir import lock_data_dir, prepare_data_dir
+from p2pfs.disks.layout import TEMP
+from p2pfs.disks.local_store import LocalStore
+from p2pfs.formats.problems import KIT_ADVICE
+from p2pfs.formats.redundancy import parity_replicas
+from p2pfs.health.traffic_samples import TrafficLog
+from p2pfs.ledger.replicated_ledger import ReplicatedLedger
+from p2pfs.metadata_copy.copier import MetadataCopier
+from p2pfs.metadata_copy.disk_copy import CATALOG, LEDGER
+from p2pfs.metadata_copy.position import own_position
+from p2pfs.metadata_copy.rollback_guard import RollbackGuard
+from p2pfs.metadata_copy.settings_file import save_settings
+from p2pfs.metadata_copy.worker import MetadataCopyWorker
 from p2pfs.net.bulk_tls import BodyThreads
+from p2pfs.net.pacing.spool import Spool
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.node import gateway_child
 from p2pfs.node.alerts.worker import AlertWorker
-from p2pfs.node.buckets.bucket_objects import Objects
-from p2pfs.node.buckets.lifecycle_worker import LifecycleWorker
-from p2pfs.node.buckets.notifier import Notifier, prepare_senders
 from p2pfs.node.certificate_watcher import CertificateWatcher
 from p2pfs.node.conversion.worker import ConversionWorker
-from p2pfs.node.disks.disk_manager import DiskManager, open_disks, use_disks
-from p2pfs.node.disks.disk_monitor import BlockCounter, DiskMonitor, node_weight
-from p2pfs.node.disks.metadata_copy_worker import MetadataCopyWorker
-from p2pfs.node.disks.pack_worker import PackWorker
 from p2pfs.node.gateway_process import GatewaySupervisor, spool_limits
 from p2pfs.node.handlers import verb_table
-from p2pfs.node.keys.access_keys import AccessKeys
-from p2pfs.node.keys.keyring import Keyring
-from p2pfs.node.keys.master_key_worker import MasterKeyWorker
-from p2pfs.node.keys.master_keys import MasterKeys
-from p2pfs.node.keys.recovery_keys import RecoveryKeys
-from p2pfs.node.keys.revocations import Revoker
 from p2pfs.node.ledger_rules import ledger_rules
 from p2pfs.node.listeners import ListenerWatcher, options_with_host
-from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.members.gossip import Gossip
-from p2pfs.node.members.handshake import Caller, new_instance
-from p2pfs.node.members.identity import Identity, check_data_dir, new_node_remedy, warn_if_id_unset
-from p2pfs.node.members.invitations import Invitations
-from p2pfs.node.members.peer_registry import Peers
-from p2pfs.node.members.reverse_dial import ReverseDialer
-from p2pfs.node.meta.anti_entropy import AntiEntropy
-from p2pfs.node.meta.cluster_clock import ClusterClock
-from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.meta.ledger_assembly import ReplicatedLedger
-from p2pfs.node.meta.membership_saver import MembershipSaver
-from p2pfs.node.meta.pending_records import PendingRecords
-from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
-from p2pfs.node.meta.tail_writer import TailWriter
 from p2pfs.node.mirror.worker import MirrorWorker
 from p2pfs.node.pins.dead_links import end_dead_links
-from p2pfs.node.reading.reader import Reader
-from p2pfs.node.reading.small_reads import SmallReader
 from p2pfs.node.recovery.lost_bindings import BindingWatcher
 from p2pfs.node.recovery.recovery_kit import kit_remark
-from p2pfs.node.repair.audit import Audit
-from p2pfs.node.scrub.parity_check import ParityCheck
-from p2pfs.node.scrub.scrub import Scrub
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import DRAINING, await_drained
 from p2pfs.node.status.health_monitor import HealthMonitor
 from p2pfs.node.status.usage import CapacityRecorder, HistoryRecorder
-from p2pfs.node.stripes.components import StripeStore
-from p2pfs.node.transfer.block_leases import Uncommitted
-from p2pfs.node.transfer.blocks_in_flight import busy_disks, choose_page_size, scale_pools
-from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.fetch_block import Fetcher
-from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.node.transfer.replicate import Replicator
-from p2pfs.node.transfer.traffic_samples import TrafficLog
-from p2pfs.node.upload import Uploads
-from p2pfs.node.worker import Worker, with_parts
-from p2pfs.pacing.spool import Spool
-from p2pfs.store.datadir import lock_data_dir, prepare_data_dir
-from p2pfs.store.layout import TEMP
-from p2pfs.store.meta.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
-from p2pfs.store.meta.clock_file import load_checkpoint, save_checkpoint
-from p2pfs.store.meta.members_file import COPIES, has_other_members, is_list_lost, load_members
-from p2pfs.store.meta.revoked_file import load_revoked, repair_revoked
-from p2pfs.store.metadata_copy.copier import MetadataCopier
-from p2pfs.store.metadata_copy.disk_copy import CATALOG, LEDGER
-from p2pfs.store.metadata_copy.position import own_position
-from p2pfs.store.metadata_copy.rollback_guard import RollbackGuard
-from p2pfs.store.metadata_copy.settings_file import save_settings
+from p2pfs.repair.audit.audit import Audit
+from p2pfs.repair.audit.audit_schedule import AuditWork
+from p2pfs.repair.disks.disk_manager import DiskManager, open_disks, use_disks
+from p2pfs.repair.disks.disk_monitor import BlockCounter, DiskMonitor, node_weight
+from p2pfs.repair.disks.pack_worker import PackWorker
+from p2pfs.repair.gc_roots import GcRoots
+from p2pfs.repair.scrub.parity_check import ParityCheck
+from p2pfs.repair.scrub.scrub import Scrub
 from p2pfs.version import VERSION
+from p2pfs.worker import Worker, with_parts
 
 log = logging.getLogger(__name__)
 

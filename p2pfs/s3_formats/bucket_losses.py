@@ -6,10 +6,10 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from p2pfs.core.buckets.object_lock import Lock
-from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.buckets.object_lock import Lock
+from p2pfs.buckets.rows import BucketInfo
 from p2pfs.s3_formats.access import policies
-from p2pfs.s3_formats.cors_xml import CorsRule
+from p2pfs.s3_formats.cors_rules import CorsRule
 
 NO_LONGER_PUBLIC = "Public URLs will stop working, except for objects that have a public ACL of their own."
 

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from p2pfs.core.buckets import transactions
-from p2pfs.core.buckets.names import is_bucket_name
-from p2pfs.core.buckets.object_lock import Lock
-from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES, MAX_VALUE_BYTES, Txn
+from p2pfs.buckets import transactions
+from p2pfs.buckets.names import is_bucket_name
+from p2pfs.buckets.object_lock import Lock
+from p2pfs.buckets.rows import BucketInfo
+from p2pfs.ledger.rows import MAX_KEY_BYTES, MAX_VALUE_BYTES, Txn
 from p2pfs.s3_formats.error_codes import S3Error
 
 

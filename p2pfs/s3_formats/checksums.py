@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from awscrt import checksums as crt
 
-from p2pfs.core.checksums import HASHES, Hash
+from p2pfs.formats.checksums import HASHES, Hash
 from p2pfs.s3_formats.error_codes import S3Error
 
 COMPOSITE, FULL_OBJECT = "COMPOSITE", "FULL_OBJECT"

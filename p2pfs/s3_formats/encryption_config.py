@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, key_name
+from p2pfs.buckets.encryption import SSE_KMS, SSE_S3
+from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY, key_name
 from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 from p2pfs.s3_formats.xml_documents import XmlContent, flag_at, read, value_at
 

@@ -6,7 +6,7 @@ import os
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.lifecycle import FIELDS, pack, removes_surplus, unpack
+from p2pfs.buckets.lifecycle import FIELDS, pack, removes_surplus, unpack
 from p2pfs.s3_formats import lifecycle_xml
 from p2pfs.s3_formats.xml_documents import document, iso_time
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 from xml.etree.ElementTree import Element
 
-from p2pfs.core.buckets.lifecycle import ACTIONS, is_filtered
+from p2pfs.buckets.lifecycle import ACTIONS, is_filtered
 from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 from p2pfs.s3_formats.xml_documents import check_tags, flag_at, iso_time, number_at, read, value_at
 

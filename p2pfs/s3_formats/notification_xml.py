@@ -7,7 +7,7 @@ import secrets
 from typing import Any
 from xml.etree.ElementTree import Element
 
-from p2pfs.core.buckets.event_rules import (
+from p2pfs.buckets.events.event_rules import (
     FILTER_NAMES,
     KINDS,
     MAX_ID_CHARS,
@@ -18,7 +18,7 @@ from p2pfs.core.buckets.event_rules import (
     is_arn,
     spellings,
 )
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES
+from p2pfs.ledger.rows import MAX_KEY_BYTES
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.xml_documents import read, value_at
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
 
-from p2pfs.core.buckets.object_lock import DAYS_PER_YEAR, MODES
+from p2pfs.buckets.object_lock import DAYS_PER_YEAR, MODES
 from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 from p2pfs.s3_formats.xml_documents import number_at, read, value_at
 

@@ -10,9 +10,9 @@ from collections.abc import Generator, Iterator, Sequence
 from p2pfs import errors
 from p2pfs.client.client import Client
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET, default_address
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.doubts import CLOCK, Doubt, Doubts
+from p2pfs.health.doubts import CLOCK, Doubt, Doubts
 from p2pfs.net.client_connection import connect
+from p2pfs.protocol import wire
 from p2pfs.setup.questions import confirm
 
 CONNECT_TIMEOUT_S = 10.0

@@ -7,7 +7,8 @@ import re
 import sys
 from collections.abc import Callable
 
-from p2pfs import errors, terminal
+from p2pfs import errors
+from p2pfs.base import terminal
 
 VERBS = ("init", "join", "s3", "restore", "accept")
 _FLAG = re.compile("--?[a-z-]+")

@@ -11,10 +11,11 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from typing import BinaryIO
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
 from p2pfs.config import ALL_OPTIONS
 from p2pfs.config.loading import MAX_FILE_BYTES, parse_text
-from p2pfs.store.datadir import sync_folder
+from p2pfs.disks.datadir import sync_folder
 
 
 def with_option(text: str, name: str, items: Sequence[str], path: str) -> str:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shlex
 
+from p2pfs.access.invitations import DEFAULT_TTL_S, Invitations
 from p2pfs.config import is_loopback, new_secret, split_address
-from p2pfs.node.members.invitations import DEFAULT_TTL_S, Invitations
 from p2pfs.setup import listen_addresses
 from p2pfs.setup.node_files import NodeFiles
 from p2pfs.setup.service_user import is_service_config

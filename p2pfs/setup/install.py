@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 import docopt
 
 from p2pfs import errors
+from p2pfs.disks.datadir import disk_errors
 from p2pfs.setup import service_user
 from p2pfs.setup.service_user import CONFIG_DIR, DATA_DIR, HIDDEN_DIRS, KEYS_FOLDER, UNIT, USER
-from p2pfs.store.datadir import disk_errors
 
 USAGE = """\
 p2pfs-node install: install the service, man pages and shell completion, and put both commands on the

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors, units
+from p2pfs.cluster.features import too_old_message
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, is_loopback, split_address, value_types
-from p2pfs.core.auth.invitation import CLUSTER_DIGITS, InvitationToken, format_token, parse_token, server_name
-from p2pfs.core.features import too_old_message
-from p2pfs.core.json_records import NOT_EMPTY, at_most
-from p2pfs.core.protocol import wire
+from p2pfs.formats.json_records import NOT_EMPTY, at_most
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority
 from p2pfs.net.client_connection import connect
+from p2pfs.protocol import wire
+from p2pfs.protocol.invitation import CLUSTER_DIGITS, InvitationToken, format_token, parse_token, server_name
 from p2pfs.setup import listen_addresses
 from p2pfs.setup.listen_addresses import LISTENERS
 from p2pfs.setup.node_files import LISTEN, NodeFiles, path_exists

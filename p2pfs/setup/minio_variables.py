@@ -13,11 +13,12 @@ import re
 from collections.abc import Callable, Mapping, MutableMapping
 from typing import NamedTuple
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
+from p2pfs.buckets.master_keys import wrapping
+from p2pfs.buckets.master_keys.key_text import Key
 from p2pfs.config import Config, list_syntax
 from p2pfs.config.value_types import is_wildcard
-from p2pfs.core.master_keys import wrapping
-from p2pfs.core.master_keys.key_text import Key
 
 PREFIX = "MINIO_"
 KMS_KEY = "MINIO_KMS_SECRET_KEY"

@@ -7,10 +7,11 @@ import re
 from collections.abc import MutableMapping
 from pathlib import Path
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
 from p2pfs.config import Secret
 from p2pfs.config.webhooks import WEBHOOKS, Webhook
-from p2pfs.store.datadir import write_atomically
+from p2pfs.disks.datadir import write_atomically
 
 PREFIX = "MINIO_NOTIFY_WEBHOOK_"
 VARIABLE = "P2PFS_S3_WEBHOOKS"

@@ -11,14 +11,15 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.base import ini
 from p2pfs.config.value_types import PATHS
-from p2pfs.core.status.capacity import DiskSpace
+from p2pfs.disks.datadir import disk_error, disk_errors, sync_folder
+from p2pfs.disks.set.drives import Mount, bind_source, mount_of, read_mounts, volume_of
+from p2pfs.disks.set.registry import mount_point, read_marker
+from p2pfs.health.capacity import DiskSpace
+from p2pfs.metadata_copy.restore import used_disks
 from p2pfs.setup.service_user import DATA_DIR, HIDDEN_DIRS, UNIT
-from p2pfs.store.datadir import disk_error, disk_errors, sync_folder
-from p2pfs.store.disks.drives import Mount, bind_source, mount_of, read_mounts, volume_of
-from p2pfs.store.disks.registry import mount_point, read_marker
-from p2pfs.store.metadata_copy.restore import used_disks
 
 FOLDER = "p2pfs"
 """Blocks go below the mount point, so that their directory does not exist while the disk is not mounted."""

@@ -12,13 +12,14 @@ import shlex
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.access.identity import CLUSTER_FILE, Identity, check_disks_unused
+from p2pfs.base import ini
+from p2pfs.buckets.master_keys import master_key_file
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, to_ini
-from p2pfs.node.members.identity import CLUSTER_FILE, Identity, check_disks_unused
+from p2pfs.disks.datadir import disk_errors, lock_data_dir, make_folder, prepare_data_dir, sync_folder, write_atomically
 from p2pfs.setup.service_user import KEYS_FOLDER, is_service_config, switch_to_service_user
 from p2pfs.setup.system_service import start_command
-from p2pfs.store import master_key_file
-from p2pfs.store.datadir import disk_errors, lock_data_dir, make_folder, prepare_data_dir, sync_folder, write_atomically
 
 SECRET_FILE = "secret"
 LISTEN = "node.listen"

@@ -12,22 +12,23 @@ import sys
 from collections.abc import Generator, Iterator, Sequence
 from typing import NamedTuple
 
-from p2pfs import errors, linux
+from p2pfs import errors
+from p2pfs.access import https_trust
+from p2pfs.access.identity import check_disks_unused
+from p2pfs.base import linux
 from p2pfs.client.client import Client
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
 from p2pfs.config import ALL_OPTIONS, Config, is_loopback, load, split_address, value_types
-from p2pfs.core.auth import https_trust
-from p2pfs.core.redundancy import MAX_DATA, Redundancy
-from p2pfs.core.status.capacity import DiskSpace, Layout, NodeSpace, usable_bytes
+from p2pfs.disks.datadir import LOCK_FILE
+from p2pfs.formats.redundancy import MAX_DATA, Redundancy
+from p2pfs.health.capacity import DiskSpace, Layout, NodeSpace, usable_bytes
 from p2pfs.net.listen import listen_tcp
-from p2pfs.node.members.identity import check_disks_unused
 from p2pfs.setup import new_disks, s3_quickstart, system_service
 from p2pfs.setup.install import InstallStep, command_step, parse_arguments
 from p2pfs.setup.listen_addresses import with_port
 from p2pfs.setup.new_disks import NewDisk
 from p2pfs.setup.service_user import UNIT, USER, has_systemd
 from p2pfs.setup.system_service import CONFIG
-from p2pfs.store.datadir import LOCK_FILE
 from p2pfs.units import format_size
 
 USAGE = """\

@@ -13,16 +13,25 @@ from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.backup.recovery_kit import Kit
+from p2pfs.base import ini
 from p2pfs.client.client import Client
 from p2pfs.client.encryption_secrets import Secrets, ask_passphrase
 from p2pfs.client.kit_file import read_kit
 from p2pfs.client.rpc.connection_pool import SOCKET_NAME, SYSTEM_SOCKET
+from p2pfs.cluster.members_file import has_other_members
 from p2pfs.config import Config, load
-from p2pfs.core.json_records import encode
-from p2pfs.core.protocol.doubts import CLOCK
-from p2pfs.core.recovery_kit import Kit
-from p2pfs.core.status.digest import digest
+from p2pfs.disks.datadir import FORMAT_FILE, LOCK_FILE, disk_errors, lock_data_dir
+from p2pfs.disks.set import registry
+from p2pfs.disks.set.disk_identity import user_name
+from p2pfs.disks.set.registry import MARKER_FILES
+from p2pfs.formats.json_records import encode
+from p2pfs.health.digest import digest
+from p2pfs.health.doubts import CLOCK
+from p2pfs.metadata_copy import restore as metadata_restore
+from p2pfs.metadata_copy.disk_copy import FOLDER, LEDGER
+from p2pfs.metadata_copy.restore import is_unused
 from p2pfs.setup import accept, new_disks, system_service
 from p2pfs.setup.listen_addresses import has_host
 from p2pfs.setup.node_files import SECRET_FILE
@@ -31,14 +40,6 @@ from p2pfs.setup.restore_config import RestoredConfig
 from p2pfs.setup.restore_data import DataRestore, unrecovered
 from p2pfs.setup.s3_quickstart import CONFIG
 from p2pfs.setup.service_user import CONFIG_DIR, DATA_DIR, Account, acting_as, has_systemd, has_user, is_service_config
-from p2pfs.store.datadir import FORMAT_FILE, LOCK_FILE, disk_errors, lock_data_dir
-from p2pfs.store.disks import registry
-from p2pfs.store.disks.disk_identity import user_name
-from p2pfs.store.disks.registry import MARKER_FILES
-from p2pfs.store.meta.members_file import has_other_members
-from p2pfs.store.metadata_copy import restore as metadata_restore
-from p2pfs.store.metadata_copy.disk_copy import FOLDER, LEDGER
-from p2pfs.store.metadata_copy.restore import is_unused
 
 MIN_TIMEOUT_S = 30.0
 """Long enough for a disk to spin up."""

@@ -10,25 +10,24 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.access.identity import CLUSTER_FILE, KEY_FILE
+from p2pfs.backup.recovery_kit import Kit
+from p2pfs.buckets.master_keys import master_key_file
+from p2pfs.buckets.master_keys.recovery_keys import RESTORED_FILE, own_secret_path
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
+from p2pfs.cluster import fallback_secret, members_file
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, split_address, to_ini, value_types
 from p2pfs.config.oidc import PROVIDERS, Provider
 from p2pfs.config.options import PRIVATE_OPTIONS, WEBHOOK_OPTIONS
 from p2pfs.config.webhooks import WEBHOOKS, Webhook, by_unique_name
-from p2pfs.core.recovery_kit import Kit
+from p2pfs.disks.datadir import disk_errors, write_atomically
+from p2pfs.metadata_copy.disk_copy import Manifest
+from p2pfs.metadata_copy.restore import stored_file, stored_settings
 from p2pfs.net.certificates import derive_authority, read_pem
 from p2pfs.net.pem import read_file
-from p2pfs.node.keys.recovery_keys import RESTORED_FILE, own_secret_path
-from p2pfs.node.members import fallback_secret
-from p2pfs.node.members.identity import CLUSTER_FILE, KEY_FILE
 from p2pfs.setup.listen_addresses import has_host, with_port
 from p2pfs.setup.node_files import SECRET_FILE
 from p2pfs.setup.s3_quickstart import CONFIG, unsaved_options
-from p2pfs.store import master_key_file
-from p2pfs.store.datadir import disk_errors, write_atomically
-from p2pfs.store.meta import members_file
-from p2pfs.store.metadata_copy.disk_copy import Manifest
-from p2pfs.store.metadata_copy.restore import stored_file, stored_settings
 
 SECRET_OPTION = "cluster.secret_file"
 _OWN_CA = ("cluster.tls_cert", "cluster.tls_key", "cluster.tls_ca")

@@ -11,25 +11,26 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.access.identity import KEY_FILE
+from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.buckets.master_keys import master_key_file
+from p2pfs.buckets.master_keys.recovery_keys import opening_keys
+from p2pfs.buckets.master_keys.registry import VERSION_KIND, Registry
+from p2pfs.catalog.catalog import ACCEPT_LOSS, Catalog
 from p2pfs.config import Config
-from p2pfs.core.auth.key_format import KEY_KINDS
-from p2pfs.core.master_keys.registry import VERSION_KIND, Registry
-from p2pfs.core.meta.ledger import Row
-from p2pfs.core.status.disk_health import Owner
+from p2pfs.disks import layout
+from p2pfs.disks.datadir import disk_error, lock_data_dir, make_folder, prepare_data_dir, sync_folder
+from p2pfs.disks.set import registry
+from p2pfs.ledger.rows import Row
+from p2pfs.ledger.storage.ledger_journal import LedgerJournal
+from p2pfs.ledger.storage.raft_storage import has_had_ledger
+from p2pfs.metadata_copy import restore as metadata_restore
+from p2pfs.metadata_copy.disk_copy import CATALOG, JOURNALS, LEDGER, SMALL_FILES, Manifest
+from p2pfs.metadata_copy.merge import LEDGER_DATABASE, MetadataMerge
+from p2pfs.metadata_copy.position import STARTS_FILE
+from p2pfs.metadata_copy.rollback_guard import read_copy
 from p2pfs.net import certificates
-from p2pfs.node.keys.recovery_keys import opening_keys
-from p2pfs.node.members.identity import KEY_FILE
-from p2pfs.store import layout, master_key_file
-from p2pfs.store.datadir import disk_error, lock_data_dir, make_folder, prepare_data_dir, sync_folder
-from p2pfs.store.disks import registry
-from p2pfs.store.meta.catalog import ACCEPT_LOSS, Catalog
-from p2pfs.store.meta.ledger_journal import LedgerJournal
-from p2pfs.store.meta.raft_storage import has_had_ledger
-from p2pfs.store.metadata_copy import restore as metadata_restore
-from p2pfs.store.metadata_copy.disk_copy import CATALOG, JOURNALS, LEDGER, SMALL_FILES, Manifest
-from p2pfs.store.metadata_copy.merge import LEDGER_DATABASE, MetadataMerge
-from p2pfs.store.metadata_copy.position import STARTS_FILE
-from p2pfs.store.metadata_copy.rollback_guard import read_copy
+from p2pfs.repair.disks.disk_health import Owner
 
 _NODE_FILES = (
     "*.sqlite*", "usage*", "scrub", "superseded", "invitations", layout.BLOCKS, layout.PACKS, layout.INDEX, layout.WAL,

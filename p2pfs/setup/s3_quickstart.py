@@ -10,22 +10,23 @@ from collections.abc import Mapping, MutableMapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2pfs import errors, ini
+from p2pfs import errors
+from p2pfs.access import key_format
+from p2pfs.access.key_format import list_keys
+from p2pfs.base import ini
+from p2pfs.buckets.declarations import Applied
+from p2pfs.buckets.master_keys import key_text
+from p2pfs.buckets.names import is_bucket_name
+from p2pfs.buckets.rows import BucketInfo
+from p2pfs.buckets.transactions import write_bucket
 from p2pfs.client.apply_file import read_declarations
 from p2pfs.config import ALL_OPTIONS, Config, list_syntax, load, new_secret
-from p2pfs.core.auth import key_format
-from p2pfs.core.auth.key_format import list_keys
-from p2pfs.core.buckets.names import is_bucket_name
-from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.core.buckets.transactions import write_bucket
-from p2pfs.core.master_keys import key_text
-from p2pfs.core.meta.ledger import ABSENT
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.declarations import Applied
+from p2pfs.disks.datadir import disk_errors, write_atomically
+from p2pfs.ledger.rows import ABSENT
 from p2pfs.net.client_connection import Connection, connect
+from p2pfs.protocol import wire
 from p2pfs.setup import minio_variables
 from p2pfs.setup.node_files import AUTHENTICATION_OPTIONS, NodeFiles, path_exists
-from p2pfs.store.datadir import disk_errors, write_atomically
 
 log = logging.getLogger(__name__)
 

@@ -13,8 +13,8 @@ from botocore.config import Config
 
 from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.s3 import ACCESS, SECRET, make_key
-from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient as Gateway
+from p2pfs.ledger.rows import Row, RowKey, Txn
 
 
 @contextlib.contextmanager

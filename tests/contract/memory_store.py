@@ -6,10 +6,10 @@ import threading
 from collections.abc import Iterator, Sequence
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import Multihash, digest_of, matches, shard_of
-from p2pfs.store.age_clock import stamp_ns
-from p2pfs.store.blocks.reflink import Clone
-from p2pfs.store.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_puts
+from p2pfs.disks.age_clock import stamp_ns
+from p2pfs.disks.blocks.reflink import Clone
+from p2pfs.disks.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_puts
+from p2pfs.formats.ipld.multihash import Multihash, digest_of, matches, shard_of
 
 
 class _Index:

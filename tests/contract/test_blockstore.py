@@ -19,14 +19,14 @@ from hypothesis.stateful import (
 )
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, digest_of, multihash, shard_of
-from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.blocks.store_interface import BlockStat, BlockStore
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.blocks.store_interface import BlockStat, BlockStore
+from p2pfs.formats.ipld.multihash import BLAKE3, SHA2_256, digest_of, multihash, shard_of
+from p2pfs.protocol.wire import MAX_BLOCK
 from tests.contract.deletion import delete
 from tests.contract.memory_store import MemoryStore
-from tests.unit.store.disks.machine import Machine
-from tests.unit.store.packs.packed_disk import PackedDisk
+from tests.unit.disks.packs.packed_disk import PackedDisk
+from tests.unit.disks.set.machine import Machine
 
 OpenStore = Callable[..., BlockStore]
 BUFFER = memoryview(bytearray(MAX_BLOCK))

@@ -8,8 +8,8 @@ import random
 import sys
 import threading
 
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
 
 def main(folder: str, seed: int) -> None:

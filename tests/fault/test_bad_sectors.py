@@ -9,12 +9,12 @@ import pytest
 from devtools.harness.loop_disk import NoDisk
 from devtools.harness.slow_disk import FILE_SYSTEMS, SlowDisk
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.direct_io import new_buffer
-from p2pfs.store.packs import pack_check
-from p2pfs.store.packs.pack_folder import PackFolder
-from tests.unit.store.disks.machine import Machine
-from tests.unit.store.packs.packed_disk import PackedDisk
+from p2pfs.disks.blocks.direct_io import new_buffer
+from p2pfs.disks.packs import pack_check
+from p2pfs.disks.packs.pack_folder import PackFolder
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from tests.unit.disks.packs.packed_disk import PackedDisk
+from tests.unit.disks.set.machine import Machine
 
 pytestmark = pytest.mark.trouble
 BUFFER = new_buffer()

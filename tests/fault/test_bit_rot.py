@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, Multihash, multihash
-from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.formats.ipld.multihash import BLAKE3, SHA2_256, Multihash, multihash
+from p2pfs.protocol.wire import MAX_BLOCK
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 DATA = memoryview(random.Random(7).randbytes(300))

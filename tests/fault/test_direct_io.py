@@ -14,10 +14,10 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks import direct_io
-from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.disks.blocks import direct_io
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.protocol.wire import MAX_BLOCK
 
 MIB = 1024 * 1024
 

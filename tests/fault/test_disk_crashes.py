@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 import p2pfs
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store import datadir
-from p2pfs.store.blocks import blockfile
-from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.disks import datadir
+from p2pfs.disks.blocks import blockfile
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.protocol.wire import MAX_BLOCK
 from tests.contract.deletion import delete
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
@@ -199,8 +199,8 @@ def trace_of(tmp_path: Path, program: str) -> str:
 
 SOME_PUTS = """
 import os, sys
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.disks.blocks.disk_store import DiskStore
 store = DiskStore(sys.argv[1])
 several = [memoryview(b"traced %d" % number) for number in range(5)]
 blocks = [(multihash(SHA2_256, data), data) for data in several]
@@ -230,8 +230,8 @@ def test_a_batch_of_files_syncs_each_block_in_order(tmp_path: Path) -> None:
 
 ONE_PUT = """
 import os, sys
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.disks.blocks.disk_store import DiskStore
 store, data = DiskStore(sys.argv[1]), memoryview(b"traced")
 block = multihash(SHA2_256, data)
 os.write(1, b"begins")
@@ -242,7 +242,7 @@ os.write(1, b"returned")
 
 AFTER_A_CRASH = """
 import os, sys
-from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.disks.blocks.disk_store import DiskStore
 DiskStore(sys.argv[1])
 os.write(1, b"begins")
 DiskStore(sys.argv[1])

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import SHA2_256, Buffer, multihash
-from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks import block_reader
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.blocks.mount_check import MountCheck
+from p2pfs.disks.blocks import block_reader
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.blocks.mount_check import MountCheck
+from p2pfs.formats.ipld.multihash import SHA2_256, Buffer, multihash
+from p2pfs.protocol.wire import MAX_BLOCK
 from tests.contract.deletion import delete
 from tests.fault.small_disk import run_on_failing_disk, run_on_small_disk
 
@@ -279,9 +279,9 @@ def test_a_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 FULL_DISK = """
 import os, sys
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.blocks.space_accounting import Space
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.blocks.space_accounting import Space
 
 folder, is_checked = sys.argv[1], sys.argv[2] == "checked"
 if not is_checked:  # the file system itself has to refuse
@@ -333,7 +333,7 @@ def test_read_only_directory_gives_clear_error() -> None:
 
 
 SYNC = """
-from p2pfs.store.datadir import sync_file_system
+from p2pfs.disks.datadir import sync_file_system
 sync_file_system(sys.argv[1])
 fail()
 try:
@@ -350,10 +350,10 @@ def test_syncfs_failure_raises(tmp_path: Path) -> None:
 GONE = """
 import subprocess
 from p2pfs import errors
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks import mount_check as mounted
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.datadir import prepare_data_dir
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.disks.blocks import mount_check as mounted
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.datadir import prepare_data_dir
 
 def run(*words):
     subprocess.run(words, check=True)

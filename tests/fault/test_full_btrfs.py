@@ -6,11 +6,11 @@ import os
 import pytest
 
 from devtools.harness import loop_disk
-from p2pfs.store.meta.catalog import Catalog
-from p2pfs.store.meta.ledger_reserve import SLICE_BYTES, LedgerReserve
+from p2pfs.catalog.catalog import Catalog
+from p2pfs.ledger.storage.reserve import SLICE_BYTES, LedgerReserve
 from tests.contract.deletion import delete
-from tests.unit.store.meta.catalog_records import pin
-from tests.unit.store.packs.packed_disk import PackedDisk
+from tests.unit.catalog.catalog_records import pin
+from tests.unit.disks.packs.packed_disk import PackedDisk
 
 pytestmark = pytest.mark.trouble
 

@@ -11,9 +11,9 @@ from tests.fault.small_disk import run_on_small_disk
 REMOVE = """
 import os, sys
 from pathlib import Path
-from p2pfs.store.meta.catalog import Catalog
-from p2pfs.store.meta.catalog_reserve import reserve_of
-from tests.unit.store.meta.catalog_records import pin
+from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.reserve import reserve_of
+from tests.unit.catalog.catalog_records import pin
 
 folder, left = Path(sys.argv[1]), int(sys.argv[2])
 

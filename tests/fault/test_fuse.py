@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store import layout
-from p2pfs.store.blocks.disk_store import DiskStore
-from tests.unit.store.blocks.old_log import write_log
+from p2pfs.disks import layout
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from tests.unit.disks.blocks.old_log import write_log
 
 ROOT = Path(__file__).parents[2]
 DATA = [b"small %d" % number for number in range(4)]
@@ -28,9 +28,9 @@ umount "$1/fuse"; wait; exit $code
 """
 START = f"""
 import sys
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.datadir import write_atomically
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.datadir import write_atomically
 blocks = [(multihash(SHA2_256, data), memoryview(data)) for data in {DATA}]
 store = DiskStore(sys.argv[1])
 """

@@ -7,9 +7,9 @@ import pytest
 
 from devtools.harness.loop_disk import NoDisk
 from devtools.harness.slow_disk import SlowDisk
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.datadir import sync_file_system
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.datadir import sync_file_system
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
 BLOCKS = {multihash(SHA2_256, data): data for data in (b"%7d" % number * 10_000 for number in range(64))}
 

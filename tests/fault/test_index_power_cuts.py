@@ -8,7 +8,7 @@ import pytest
 from devtools.harness.loop_disk import NoDisk
 from devtools.harness.slow_disk import SlowDisk
 from tests.contract.deletion import delete
-from tests.unit.store.packs.packed_disk import PackedDisk
+from tests.unit.disks.packs.packed_disk import PackedDisk
 
 pytestmark = pytest.mark.trouble
 

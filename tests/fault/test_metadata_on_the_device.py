@@ -7,8 +7,8 @@ import pytest
 from devtools.harness.cluster import Cluster, wait_until
 from devtools.harness.loop_disk import NoDisk
 from devtools.harness.slow_disk import SlowDisk
-from p2pfs.store.datadir import prepare_data_dir
-from p2pfs.store.metadata_copy.disk_copy import FOLDER, MetadataCopy, read_entry
+from p2pfs.disks.datadir import prepare_data_dir
+from p2pfs.metadata_copy.disk_copy import FOLDER, MetadataCopy, read_entry
 
 pytestmark = pytest.mark.trouble
 

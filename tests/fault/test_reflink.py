@@ -13,11 +13,11 @@ import pytest
 from devtools.harness import loop_disk as harness_disk
 from devtools.harness.cluster import Cluster
 from devtools.harness.loop_disk import used
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.protocol.wire import MAX_BLOCK
-from p2pfs.store.blocks import io_jobs, reflink
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.blocks.io_jobs import export_block, ingest_file_leaf
+from p2pfs.disks.blocks import io_jobs, reflink
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.blocks.io_jobs import export_block, ingest_file_leaf
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.protocol.wire import MAX_BLOCK
 
 MIB = 1024 * 1024
 SIZE = 8 * MIB + 1000

@@ -9,8 +9,8 @@ import pytest
 
 from devtools.chaos.drives import fill
 from devtools.harness import loop_disk
-from p2pfs.store.datadir import sync_file_system
-from tests.unit.store.packs.packed_disk import PackedDisk
+from p2pfs.disks.datadir import sync_file_system
+from tests.unit.disks.packs.packed_disk import PackedDisk
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.batcher import Batcher
+from p2pfs.base.batcher import Batcher
 
 
 @pytest.fixture

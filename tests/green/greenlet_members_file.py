@@ -11,8 +11,8 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import green
+from p2pfs.cluster import membership_saver
 from p2pfs.node import node as node_module
-from p2pfs.node.meta import membership_saver
 
 
 def test_concurrent_changes_are_saved_serially(

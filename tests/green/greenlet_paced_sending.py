@@ -9,10 +9,10 @@ from contextlib import closing, suppress
 import pytest
 
 from p2pfs import green
+from p2pfs.net.pacing import sending
+from p2pfs.net.pacing.sending import Content, PacedSender
+from p2pfs.net.pacing.spool import Spool, SpoolLimits
 from p2pfs.net.socket_sink import SocketSink
-from p2pfs.pacing import sending
-from p2pfs.pacing.sending import Content, PacedSender
-from p2pfs.pacing.spool import Spool, SpoolLimits
 
 MIB = 1024 * 1024
 DATA = random.Random(1).randbytes(4 * MIB)

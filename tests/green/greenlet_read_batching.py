@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.gateway.buckets.read_batching import ObjectReads
 from p2pfs.gateway.http.streaming import NodeRange, RangeBody
 

@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from p2pfs import green
+from p2pfs.base.systemd import Notifier
+from p2pfs.catalog.pins import Pin
 from p2pfs.config import Config, load
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.pins import Pin
 from p2pfs.daemon import Daemon
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.node.handlers.admin import alerts
 from p2pfs.node.node import Node
-from p2pfs.systemd import Notifier
 
 
 def test_reload_does_disk_io_off_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from p2pfs.core.protocol.wire import MAX_SMALL
 from p2pfs.gateway.buckets.object_upload import MAX_BUFFERED_BYTES, SmallObjects
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.protocol.wire import MAX_SMALL
 
 MIB = 1024 * 1024
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.pacing import spool as spool_module
-from p2pfs.pacing.spool import RECORD_BYTES, Backlog, Spool, SpoolLimits
+from p2pfs.net.pacing import spool as spool_module
+from p2pfs.net.pacing.spool import RECORD_BYTES, Backlog, Spool, SpoolLimits
 
 KIB = 1024
 

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors, metrics
-from p2pfs.core.status.capacity_trend import HOUR_S, MOVING
+from p2pfs.health import record_file
+from p2pfs.health.capacity_trend import HOUR_S, MOVING
+from p2pfs.health.traffic_samples import TrafficLog
 from p2pfs.node.node import Node
 from p2pfs.node.services import Services
 from p2pfs.node.status import capacity, usage
 from p2pfs.node.status.health import node_health
-from p2pfs.node.transfer.traffic_samples import TrafficLog
-from p2pfs.store import record_file
 from tests.green.own_node import new_node, until
 
 

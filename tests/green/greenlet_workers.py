@@ -12,14 +12,14 @@ from unittest import mock
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.core.problems import Problem
+from p2pfs.formats.problems import Problem
 from p2pfs.net.server import Server
 from p2pfs.node import gateway_child
 from p2pfs.node.gateway_process import GatewaySupervisor
 from p2pfs.node.node import Node
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.report import status_report
-from p2pfs.node.worker import Worker
+from p2pfs.worker import Worker
 from tests.green.own_node import new_node, until
 
 

@@ -39,11 +39,12 @@ pytestmark = pytest.mark.trouble
 @pytest.mark.parametrize(("module", "needs", "tests"), [
     ("p2pfs.net._bulk_tls", ["-lssl", "-lcrypto"], ["tests/green/greenlet_bulk_tls.py", "-k", "not python"]),
     pytest.param(
-        "p2pfs.core.ipld._sha256", [], ["tests/unit/core/ipld/test_sha256.py", "-k", "not incremental and not forked"],
+        "p2pfs.formats.ipld._sha256", [],
+        ["tests/unit/formats/ipld/test_sha256.py", "-k", "not incremental and not forked"],
         marks=pytest.mark.skipif(not HAS_SHA, reason=NO_SHA),
     ),
     pytest.param(
-        "p2pfs.core.ipld._lanes", [], ["tests/unit/core/ipld/test_lanes.py", "-k", "not hashlib"],
+        "p2pfs.formats.ipld._lanes", [], ["tests/unit/formats/ipld/test_lanes.py", "-k", "not hashlib"],
         marks=pytest.mark.skipif(not HAS_AVX2, reason=NO_AVX2),
     ),
 ], ids=["tls", "sha256", "lanes"])

@@ -11,31 +11,31 @@ from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 
 from p2pfs import errors, green, metrics
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.ledger import Row
-from p2pfs.core.protocol.wire import MAX_SMALL
-from p2pfs.core.swim.member import Member
-from p2pfs.core.swim.membership import Membership, SwimTiming
+from p2pfs.catalog.tail_writer import TailWriter
+from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.cluster.handshake import Caller
+from p2pfs.cluster.peer_client import PeerClient, SmallBlock
+from p2pfs.cluster.peer_registry import Peers
+from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.swim.membership import Membership, SwimTiming
+from p2pfs.content.fetch_block import Fetcher
+from p2pfs.content.intake import Intake
+from p2pfs.content.replicate import Replicator
+from p2pfs.content.stripes.components import StripeStore
+from p2pfs.disks.blocks.store_interface import PutResult
+from p2pfs.disks.buffers import BufferPool
+from p2pfs.disks.datadir import prepare_data_dir
+from p2pfs.disks.layout import INDEX, TEMP
+from p2pfs.disks.local_store import LocalStore
+from p2pfs.disks.set.disk_set import DiskSet
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.ledger.rows import Row
+from p2pfs.ledger.storage.reader import DroppedContent, LedgerUsage, WriteResult
 from p2pfs.net.client_connection import Connection
-from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.members.handshake import Caller
-from p2pfs.node.members.peer_client import PeerClient, SmallBlock
-from p2pfs.node.members.peer_registry import Peers
-from p2pfs.node.meta.gc_roots import GcRoots
-from p2pfs.node.meta.tail_writer import TailWriter
-from p2pfs.node.stripes.components import StripeStore
-from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.fetch_block import Fetcher
-from p2pfs.node.transfer.intake import Intake
-from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.node.transfer.replicate import Replicator
-from p2pfs.pacing.spool import Spool, SpoolLimits
-from p2pfs.store.blocks.store_interface import PutResult
-from p2pfs.store.datadir import prepare_data_dir
-from p2pfs.store.disks.disk_set import DiskSet
-from p2pfs.store.layout import INDEX, TEMP
-from p2pfs.store.meta.ledger_reader import DroppedContent, LedgerUsage, WriteResult
+from p2pfs.net.pacing.spool import Spool, SpoolLimits
+from p2pfs.protocol.wire import MAX_SMALL
+from p2pfs.repair.gc_roots import GcRoots
 from tests.contract.memory_store import MemoryStore
 
 T = TypeVar("T")

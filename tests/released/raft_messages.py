@@ -8,11 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from p2pfs.core.meta.ledger import Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.raft.bootstrap import BootstrapReply
-from p2pfs.core.raft.messages import from_wire, to_wire
-from p2pfs.node.meta import proposer, raft_membership
+from p2pfs.ledger import proposer, raft_membership
+from p2pfs.ledger.raft.bootstrap import BootstrapReply
+from p2pfs.ledger.raft.messages import from_wire, to_wire
+from p2pfs.ledger.rows import Txn
+from p2pfs.protocol import wire
 
 VERBS = ("KEEP", "LEARN", "NEWEST", "ENTER", "FOUND")
 

@@ -25,8 +25,8 @@ from urllib.parse import parse_qsl
 from devtools.harness.checkout import checkout
 from devtools.harness.cluster import Node, clean_environment, free_port
 from devtools.harness.s3 import S3Client, S3Response, make_key
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.pins import partition_of
+from p2pfs.catalog.pins import partition_of
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.net import tls
 from tests.released.talk import ME, READER, NodeSession, content
 from tests.sockets import issue_tls_files

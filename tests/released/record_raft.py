@@ -15,8 +15,8 @@ from typing import Any
 
 from devtools.harness.checkout import checkout
 from devtools.harness.cluster import wait_until
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import ABSENT, EXISTS, RowKey, Txn
 from tests.released.mixed import WAIT_S, MixedCluster, s3
 
 HERE = Path(__file__).parent

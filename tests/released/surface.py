@@ -25,7 +25,7 @@ from p2pfs.cli import usage
 from p2pfs.cli.commands import top_state
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.config import ALL_OPTIONS
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway import router
 from p2pfs.gateway.api.dispatch import ROUTES
 from p2pfs.gateway.s3.operations import OPERATIONS

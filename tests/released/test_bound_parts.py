@@ -13,8 +13,8 @@ import pytest
 from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import make_key
-from p2pfs.core.buckets.rows import OBJECT
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.buckets.rows import OBJECT
+from p2pfs.ledger.rows import RowKey
 from tests.cluster import buckets
 from tests.cluster.encryption.sse_requests import MARK, SSE_C, SSE_S3, begin, complete, marked
 from tests.released.mixed import WAIT_S, MixedCluster, keep_way_back, s3, upgrade_all, use

@@ -14,7 +14,7 @@ from devtools.harness.cluster import Cluster, Node
 from devtools.harness.parity import StripeWatch
 from devtools.harness.processes import run
 from p2pfs import Client
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 from tests.cluster.trouble.disk_folders import await_state, make_disks
 from tests.cluster.trouble.disks import content
 from tests.released.mixed import upgrade_all, use

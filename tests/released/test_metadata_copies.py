@@ -10,7 +10,7 @@ from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import NODE, Cluster, clean_environment, run, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import errors
-from p2pfs.store.metadata_copy.disk_copy import LEDGER
+from p2pfs.metadata_copy.disk_copy import LEDGER
 from tests.cluster.trouble.lost_data_dir import WAIT_S, add_disks, command, lose_data_dir, pins, store
 from tests.cluster.trouble.old_data_dir import back_up, put_back, run_as_printed
 from tests.released.mixed import s3, use

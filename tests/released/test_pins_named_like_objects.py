@@ -10,7 +10,7 @@ import pytest
 from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import errors
-from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient as Gateway
 from tests.released.mixed import own_cli, use

@@ -19,14 +19,14 @@ import pytest
 from devtools.harness.cluster import CLI, Node, free_port, run, wait_until
 from devtools.harness.s3 import S3Client
 from p2pfs import Client
+from p2pfs.catalog.pins import Pin
 from p2pfs.client import Stored, answers, reports
-from p2pfs.core.json_records import decode
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.protocol.wire import decode_body
-from p2pfs.core.swim.member import gossip_from_wire
+from p2pfs.cluster.handshake import parse_hello
+from p2pfs.cluster.swim.member import gossip_from_wire
+from p2pfs.formats.json_records import decode
 from p2pfs.net import tls
-from p2pfs.node.members.handshake import parse_hello
 from p2pfs.node.status.health import NodeHealth
+from p2pfs.protocol.wire import decode_body
 from tests.released.record import PARTS
 from tests.released.talk import NodeSession, content, differences
 from tests.sockets import issue_tls_files

@@ -1,4 +1,4 @@
-"""Simulates a Raft group in one process, acting as the caller of `p2pfs.core.raft.state_machine`.
+"""Simulates a Raft group in one process, acting as the caller of `p2pfs.ledger.raft.state_machine`.
 
 Time is virtual, and each node's clock has its own rate. Disks lose unsynced writes, and the network drops, duplicates
 and delays messages.
@@ -15,11 +15,11 @@ from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
-from p2pfs.core.raft.bootstrap import refetch_state
-from p2pfs.core.raft.fork_detection import last_common
-from p2pfs.core.raft.log import EPOCH_TERMS
-from p2pfs.core.raft.messages import AppendEntries, Message
-from p2pfs.core.raft.state_machine import (
+from p2pfs.ledger.raft.bootstrap import refetch_state
+from p2pfs.ledger.raft.fork_detection import last_common
+from p2pfs.ledger.raft.log import EPOCH_TERMS
+from p2pfs.ledger.raft.messages import AppendEntries, Message
+from p2pfs.ledger.raft.state_machine import (
     AppliedState,
     LogEntry,
     LogWrite,
@@ -31,7 +31,7 @@ from p2pfs.core.raft.state_machine import (
     RaftTiming,
     SnapshotChunk,
 )
-from p2pfs.core.raft.voter_selection import VoterCandidate, next_voters
+from p2pfs.ledger.raft.voter_selection import VoterCandidate, next_voters
 
 TICK_S = 0.1
 TIMING = RaftTiming(heartbeat_s=0.15, election_timeout_s=0.6)

@@ -1,6 +1,6 @@
 """Simulates SWIM in one process, with a virtual clock, a faulty network and a driver for each node.
 
-The driver does with events on a heap what `p2pfs/node/members/gossip.py` does with greenlets and sockets. The events of
+The driver does with events on a heap what `p2pfs/cluster/gossip.py` does with greenlets and sockets. The events of
 a paused node are held and all run when it resumes, as with SIGSTOP and SIGCONT.
 """
 
@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable, Iterable
 from itertools import count
 
-from p2pfs.core.swim.membership import TICK_S, Member, MemberChange, Membership, SwimTiming
+from p2pfs.cluster.swim.membership import TICK_S, Member, MemberChange, Membership, SwimTiming
 
 Reply = tuple[Member, list[Member]]
 BROADCAST_ROWS = 32

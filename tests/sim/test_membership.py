@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core.swim.membership import SwimTiming
+from p2pfs.cluster.swim.membership import SwimTiming
 from tests.sim.swim_world import SwimNode, SwimWorld
 
 

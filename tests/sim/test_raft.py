@@ -11,8 +11,8 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
 from devtools.harness.linearizability import Operation, is_linear
-from p2pfs.core.raft import leader, log, state_machine
-from p2pfs.core.raft.log import Position
+from p2pfs.ledger.raft import leader, log, state_machine
+from p2pfs.ledger.raft.log import Position
 from tests.sim.raft_world import DiskState, RaftWorld, SimNode
 
 KEYS = "xy"

@@ -11,15 +11,15 @@ from collections.abc import Iterable, Sequence
 
 import pytest
 
-from p2pfs.core.ipld.chunker import Chunker
-from p2pfs.core.ipld.import_profile import MIB, Profile
-from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.stripes.placement import place
-from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.stripes.leaf_planner import Grouping
-from p2pfs.node.stripes.reuse import StripeReuse
-from tests.unit.core.stripes.layouts import LAYOUTS, topology_of
+from p2pfs.content.stripes.leaf_planner import Grouping
+from p2pfs.content.stripes.reuse import StripeReuse
+from p2pfs.content.stripes.rules.placement import place
+from p2pfs.formats.ipld.chunker import Chunker
+from p2pfs.formats.ipld.import_profile import MIB, Profile
+from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes.stripe import Stripe
+from tests.unit.content.stripes.rules.layouts import LAYOUTS, topology_of
 
 POLICY = Redundancy(4, 2)
 KIB = 1024

@@ -13,9 +13,9 @@ import greenlet
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.buckets.turns import MAX_WAIT_S, Turns
-from p2pfs.core.meta.claims import CLAIM_S, Claims
-from p2pfs.core.meta.ledger import CLAIMED, NEWCOMER, RowKey, Turn, Txn
+from p2pfs.buckets.turns import MAX_WAIT_S, Turns
+from p2pfs.ledger.claims import CLAIM_S, Claims
+from p2pfs.ledger.rows import CLAIMED, NEWCOMER, RowKey, Turn, Txn
 
 ROW = RowKey("object", "b", "k")
 

@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from p2pfs import config as configuration
 from p2pfs import errors
+from p2pfs.cluster.swim.membership import SwimTiming
 from p2pfs.config import (
     ALL_OPTIONS,
     Config,
@@ -26,7 +27,6 @@ from p2pfs.config import (
     to_ini,
     to_markdown,
 )
-from p2pfs.core.swim.membership import SwimTiming
 
 ROOT = Path(__file__).parents[2]
 Write = Callable[[str], Path]

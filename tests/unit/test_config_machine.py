@@ -48,8 +48,8 @@ def test_gateway_processes_need_cores_and_memory(
 @pytest.mark.parametrize(("memory_mib", "is_disabled"), [(512, True), (950, False)])
 def test_a_small_machine_gets_no_huge_pages(memory_mib: int, is_disabled: bool) -> None:
     script = f"""if True:
-        from p2pfs import linux
-        from p2pfs.node.transfer.blocks_in_flight import choose_page_size, machine
+        from p2pfs.base import linux
+        from p2pfs.content.blocks_in_flight import choose_page_size, machine
         linux._call("prctl", 41, 0, 0, 0, 0)  # whatever this process has inherited
         machine.memory_bytes = lambda: {memory_mib} << 20
         choose_page_size()

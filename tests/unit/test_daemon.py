@@ -144,9 +144,10 @@ def test_error_message_is_sanitized() -> None:
 PROGRAM = """
 import p2pfs.patched, sys
 from types import SimpleNamespace
-from p2pfs import config, daemon, errors, green, logs
+from p2pfs import config, daemon, errors, green
+from p2pfs.base import logs
 from p2pfs.daemon import Daemon
-from p2pfs.systemd import Notifier
+from p2pfs.base.systemd import Notifier
 
 class Node:
     address, control_path, identity = "here:1", "/run/x", SimpleNamespace(id="me")

@@ -94,4 +94,4 @@ def test_status_imports_no_other_command(tmp_path: Path) -> None:
     command = [sys.executable, "-X", "importtime", ROOT / "bin/p2pfs-cli", f"--node={tmp_path}/none", "status"]
     imported = set(subprocess.run(command, capture_output=True, text=True, check=False).stderr.split())
     assert "p2pfs.client.reports" in imported
-    assert not imported & {"p2pfs.cli.commands.upload", "p2pfs.core.ipld.dag", "dataclasses", "ssl"}
+    assert not imported & {"p2pfs.cli.commands.upload", "p2pfs.formats.ipld.dag", "dataclasses", "ssl"}

@@ -12,7 +12,7 @@ from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.gateway.http import parser, streaming, server, threads
-from p2pfs.pacing import receiving, sending
+from p2pfs.net.pacing import receiving, sending
 
 MIB = 1024 * 1024
 BLOCK = bytes(range(256)) * 4096

@@ -9,13 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.auth import rights
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net.framed_socket import Stream, TimeLimits
 from p2pfs.net.server import Server, Session
 from p2pfs.net.tls import PeerIdentity
+from p2pfs.protocol import rights, wire
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.wire import Line
 from tests.sockets import read_all, spawn
 from tests.wire.verb_groups import ALL, BETWEEN_MEMBERS, READING, STORING
 

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol import wire
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.net.framed_socket import Stream
+from p2pfs.protocol import wire
 from tests.sockets import ScriptedSocket
 
 FOLDER = Path(__file__).parent

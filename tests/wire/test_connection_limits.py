@@ -18,8 +18,6 @@ from p2pfs.client.rpc import connection_pool as pool_module
 from p2pfs.client.rpc import deadline as deadline_module
 from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.auth import rights
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net import connection_limits, tls
 from p2pfs.net import listen as listen_module
 from p2pfs.net import server as server_module
@@ -27,6 +25,8 @@ from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient, host_key
 from p2pfs.net.server import Session
 from p2pfs.net.tls import PeerIdentity
+from p2pfs.protocol import rights
+from p2pfs.protocol.wire import Line
 from tests.sockets import IS_GREEN, RunningServer, TlsFiles, issue_tls_files, read_all, running
 
 MEMBER = "a" * 32

@@ -18,15 +18,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from p2pfs import config, errors
-from p2pfs.core.auth.invitation import InvitationToken, format_token, parse_token, server_name
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.access.invitations import Invitations
 from p2pfs.net import certificates, tls
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.access import join
-from p2pfs.node.members.invitations import Invitations
+from p2pfs.protocol import wire
+from p2pfs.protocol.invitation import InvitationToken, format_token, parse_token, server_name
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.wire import Line
 from p2pfs.setup.join import _context, request_join
 from tests.sockets import RunningServer, TlsFiles, issue_tls_files, running
 

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.swim.member import Member
+from p2pfs.cluster.handshake import Caller
+from p2pfs.cluster.peer_registry import Peers
+from p2pfs.cluster.swim.member import Member
 from p2pfs.net import tls
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Session
-from p2pfs.node.members.handshake import Caller
-from p2pfs.node.members.peer_registry import Peers
+from p2pfs.protocol.wire import Line
 from tests.sockets import RunningServer, Signal, Task, TlsFiles, issue_tls_files, running
 
 

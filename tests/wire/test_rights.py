@@ -16,12 +16,12 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol import arguments, wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Server, Session
+from p2pfs.protocol import arguments, wire
+from p2pfs.protocol.wire import Line
 from tests.sockets import RunningServer, issue_tls_files, running, spawn
 from tests.wire.verb_groups import ALL, BETWEEN_MEMBERS, READING, STORING
 

@@ -19,14 +19,14 @@ import pytest
 
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.net import tls
 from p2pfs.net.client_connection import Connection, connect, split_address
 from p2pfs.net.framed_socket import MAX_DESCRIPTORS, TimeLimits
 from p2pfs.net.server import Server, Session
 from p2pfs.node.handlers.peers import membership
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 from tests.sockets import SHORT, RunningServer, Signal, Task, issue_tls_files, read_all, running, spawn
 
 BLOCK = CID(0x55, b"\x12\x20" + bytes(32))

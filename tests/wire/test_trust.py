@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates, tls
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Session
+from p2pfs.protocol.wire import Line
 from tests.sockets import Signal, Task, issue_tls_files, running
 
 

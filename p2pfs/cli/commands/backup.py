@@ -118,7 +118,7 @@ def _show(call: Invocation, row: RowResult) -> None:
 
 
 def _summarize(call: Invocation, result: Merged) -> None:
-    from p2pfs.core.ledger_merge import OUTCOMES
+    from p2pfs.backup.ledger_merge import OUTCOMES
 
     counts = [f"{getattr(result, outcome)} {outcome}" for outcome in OUTCOMES if getattr(result, outcome)]
     call.output.result(jsonable(result), ", ".join(counts) or "nothing to do")

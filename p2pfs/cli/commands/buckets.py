@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from p2pfs import units
+from p2pfs.buckets.declarations import Applied
+from p2pfs.buckets.rows import DEFAULT_PARITY
 from p2pfs.cli.commands.backup import export_buckets, import_buckets
 from p2pfs.cli.commands.kms import kms
 from p2pfs.cli.commands.s3_keys import key
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, plural
-from p2pfs.core.buckets.rows import DEFAULT_PARITY
-from p2pfs.core.protocol.declarations import Applied
 
 
 def s3(call: Invocation) -> int:

@@ -15,9 +15,9 @@ from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, plural, size
 from p2pfs.cli.output import ProgressStep, Stall
 from p2pfs.client.reports import Status
-from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.json_records import encode
-from p2pfs.core.status.digest import digest
+from p2pfs.disks.disk_report import DiskReport
+from p2pfs.formats.json_records import encode
+from p2pfs.health.digest import digest
 from p2pfs.setup import config_file, new_disks
 from p2pfs.setup.new_disks import FOLDER, disk_id
 from p2pfs.setup.service_user import is_service_config

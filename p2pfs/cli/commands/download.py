@@ -13,18 +13,18 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
+from p2pfs.base.terminal import printable
+from p2pfs.buckets.names import SCHEME, is_folder_name
 from p2pfs.cli.commands.upload import SKIPPED_EXIT, report_skipped
 from p2pfs.cli.invocation import Invocation, jsonable, plural
 from p2pfs.cli.output import one_line, print_stderr
 from p2pfs.client.share import is_share_link
-from p2pfs.core.buckets.names import SCHEME, is_folder_name
-from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
     from p2pfs.client.bucket_answers import FetchedObjects
     from p2pfs.client.download.update_directory import Updated
-    from p2pfs.core.file_selection import SkippedEntry
-    from p2pfs.core.ipld.tree_change import Change
+    from p2pfs.formats.ipld.tree_change import Change
+    from p2pfs.local.file_selection import SkippedEntry
 
 STDOUT = "-"
 STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
@@ -33,7 +33,7 @@ ACTIONS = {
 }
 """The word that `get --update --dry-run` prints for each kind of change."""
 if TYPE_CHECKING:
-    from p2pfs.core.ipld.tree_change import Change
+    from p2pfs.formats.ipld.tree_change import Change
 
 
 def get(call: Invocation) -> int:

@@ -71,7 +71,7 @@ def _summary(end: Explanation) -> Iterator[str]:
         yield end.advice
         return
     from p2pfs.client.parity_text import coding_text, survives_text
-    from p2pfs.core.stripes.counts import cost_text
+    from p2pfs.content.stripes.rules.counts import cost_text
 
     policy = "" if end.coding is None else f"{coding_text(end.coding)}; "
     stripes = f"{plural(end.stripes.stripes, 'stripe')}, {_weak_stripes(end)} weakened; " if end.stripes else ""

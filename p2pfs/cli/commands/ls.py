@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from p2pfs import errors
+from p2pfs.base.terminal import printable
+from p2pfs.buckets.names import SCHEME, is_bucket_name, is_folder_name, split_name
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size, utc_date
-from p2pfs.core.buckets.names import SCHEME, is_bucket_name, is_folder_name, split_name
-from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
     from p2pfs.client.answers import Entry, Listed, PinRow

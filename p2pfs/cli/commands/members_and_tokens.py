@@ -6,9 +6,9 @@ import time
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
+from p2pfs.access import https_trust
 from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, format_seconds, jsonable, utc_minute
-from p2pfs.core.auth import https_trust
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import AccessToken

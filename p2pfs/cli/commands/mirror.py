@@ -11,7 +11,7 @@ from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural, size, utc_date
 from p2pfs.cli.output import ProgressStep
 from p2pfs.client.answers import Progress
-from p2pfs.core.mirror.reports import MirrorEntry, MirrorResult, MirrorState
+from p2pfs.mirror.reports import MirrorEntry, MirrorResult, MirrorState
 from p2pfs.units import exact_duration, format_duration, parse_duration
 
 

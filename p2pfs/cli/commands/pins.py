@@ -11,7 +11,7 @@ from p2pfs.cli.commands.disk import disk_space
 from p2pfs.cli.commands.ls import date
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural, size
 from p2pfs.cli.output import one_line
-from p2pfs.crypt import is_link, without_key
+from p2pfs.formats.crypt import is_link, without_key
 
 if TYPE_CHECKING:
     from p2pfs.client.answers import Explanation, Removed, Room, Stat
@@ -55,7 +55,7 @@ def _parity_lines(info: Stat, found: Explanation | None) -> Iterator[tuple[str, 
     if info.coding is None:
         return
     from p2pfs.client.parity_text import coding_text, survives_text
-    from p2pfs.core.stripes.counts import cost_text
+    from p2pfs.content.stripes.rules.counts import cost_text
 
     yield "policy", coding_text(info.coding)
     if found is None or found.survives is None or found.stored_bytes is None:

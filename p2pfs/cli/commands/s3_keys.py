@@ -10,10 +10,10 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict
 
 from p2pfs import errors
+from p2pfs.access import https_trust
+from p2pfs.buckets.names import SCHEME, is_bucket_name
 from p2pfs.cli.invocation import Invocation, jsonable
-from p2pfs.core.auth import https_trust
-from p2pfs.core.auth.rights import BACKUP, RESTIC
-from p2pfs.core.buckets.names import SCHEME, is_bucket_name
+from p2pfs.protocol.rights import BACKUP, RESTIC
 
 if TYPE_CHECKING:
     from p2pfs.client.credentials_file import Credentials

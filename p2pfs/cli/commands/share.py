@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from p2pfs import errors
+from p2pfs.access.https_trust import FRAGMENT
 from p2pfs.cli.invocation import Invocation, jsonable, utc_minute
 from p2pfs.cli.output import print_stderr
-from p2pfs.core.auth.https_trust import FRAGMENT
 
 
 def share(call: Invocation) -> int:

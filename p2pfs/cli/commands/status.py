@@ -12,8 +12,8 @@ from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, json
 
 if TYPE_CHECKING:
     from p2pfs.client.reports import AuditState, ScrubState, Status
-    from p2pfs.core.audit_counts import AuditCounts
-    from p2pfs.core.raft.group_view import LedgerView
+    from p2pfs.ledger.raft.group_view import LedgerView
+    from p2pfs.repair.audit.audit_counts import AuditCounts
 
 MAX_LOST = 20
 """Maximum number of lost pins in text output. --json lists all."""
@@ -54,7 +54,7 @@ def send_test_alert(call: Invocation) -> int:
 
 def summary_lines(report: Status) -> Iterator[str]:
     """Format what a person needs: the verdict, each cause with its remedy, and a few titled lines."""
-    from p2pfs.core.status.digest import digest
+    from p2pfs.health.digest import digest
 
     yield report.verdict
     yield from (f"  {line}" for line in digest(jsonable(report)).lines())

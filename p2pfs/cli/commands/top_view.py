@@ -11,11 +11,11 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from p2pfs.base.terminal import printable
 from p2pfs.cli.commands.status import ledger_lines
 from p2pfs.cli.invocation import format_seconds, plural, size
 from p2pfs.cli.output import one_line
 from p2pfs.client.parity_text import stripes_text
-from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
     from p2pfs.cli.commands.top_state import NodeHistory, Rates

@@ -11,16 +11,16 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, TypedDict
 
 from p2pfs import errors
+from p2pfs.base.terminal import printable
+from p2pfs.buckets.names import SCHEME
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.output import one_line, print_stderr
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.terminal import printable
 
 if TYPE_CHECKING:
     from p2pfs.client.answers import Imported
     from p2pfs.client.bucket_answers import StoredObjects
     from p2pfs.client.upload.receipts import Stored
-    from p2pfs.core.file_selection import FileSelection, SkippedEntry
+    from p2pfs.local.file_selection import FileSelection, SkippedEntry
 
 STDIN = "-"
 SKIPPED_EXIT = 10
@@ -142,7 +142,7 @@ def resumable(call: Invocation, path: str) -> Iterator[None]:
 
 def warn_name_clashes(call: Invocation, paths: list[str]) -> None:
     """Warn if several PATHs get the same name and so become versions of each other. Raises UsageError with --keep."""
-    from p2pfs.local_tree import base_name
+    from p2pfs.local.tree_walk import base_name
 
     by_name: dict[str, dict[str, str]] = {}
     for path in paths if len(paths) > 1 and not call.encrypt else ():
@@ -234,8 +234,8 @@ def import_car(call: Invocation) -> int:
 def id_(call: Invocation) -> int:
     """Compute and print CIDs locally, without a node."""
     from p2pfs.client.upload.exclude import build_selection
-    from p2pfs.compute_cid import identify
-    from p2pfs.core.ipld.import_profile import profile
+    from p2pfs.formats.ipld.import_profile import profile
+    from p2pfs.local.compute_cid import identify
 
     chosen = {key: call.options[f"--{key}"] for key in ("chunker", "hash") if call.options[f"--{key}"] is not None}
     dag_profile = profile(**chosen)

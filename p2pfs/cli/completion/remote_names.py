@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, cast
 
 from p2pfs import errors
-from p2pfs.terminal import is_text
+from p2pfs.base.terminal import is_text
 
 if TYPE_CHECKING:
     from p2pfs.client import Client

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.access.key_format import list_keys
 from p2pfs.client.answers import Peer, Transfer
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments, ref_text
@@ -37,10 +38,9 @@ from p2pfs.client.reports import (
     Status,
 )
 from p2pfs.client.rpc.calls import Tick
-from p2pfs.core.auth.key_format import list_keys
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
-from p2pfs.crypt import is_link, without_key
+from p2pfs.formats.crypt import is_link, without_key
+from p2pfs.formats.json_records import decode
+from p2pfs.protocol import wire
 
 
 @checks_arguments
@@ -200,7 +200,7 @@ class AdminApi(ClientBase):
 
         Works only over the control socket. Data above the quota is kept. Raises NotFound, Forbidden.
         """
-        from p2pfs.core.buckets.rows import OBJECT, PART, VERSION  # its model would slow every command's start
+        from p2pfs.buckets.rows import OBJECT, PART, VERSION  # its model would slow every command's start
 
         def query(**request: Any) -> dict[str, Any]:
             return self._calls.query(self._deadline(), "ROWS", request)

@@ -14,11 +14,11 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.backup.results import Conflict, Exported, LeaderInfo, Merged, OnRow, RowResult
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
+from p2pfs.formats.json_records import decode
+from p2pfs.protocol import wire
 
 if TYPE_CHECKING:
-    from p2pfs.core.recovery_kit import Kit
+    from p2pfs.backup.recovery_kit import Kit
 
 
 class RecoveryKit(NamedTuple):
@@ -81,8 +81,8 @@ class RecoveryApi(ClientBase):
         `force`, and then become conflicts; locked versions are never replaced. `report` receives the outcome of each
         row. A damaged dump raises Corrupt or Malformed before anything is changed.
         """
+        from p2pfs.backup.ledger_merge import Scope
         from p2pfs.client.backup.importer import Importer
-        from p2pfs.core.ledger_merge import Scope
 
         name, parsed_scope = local_path(path), Scope.parse(scope or "")
         with local_errors(target=name):
@@ -146,8 +146,8 @@ class RecoveryKitApi(ClientBase):
         This needs the role admin on the control socket. Raises Refused if the file exists, unless it is a kit of this
         node that has no secret or key which the new one lacks.
         """
-        from p2pfs.core import recovery_kit
-        from p2pfs.crypt import key_export
+        from p2pfs.backup import recovery_kit
+        from p2pfs.formats.crypt import key_export
 
         target = local_path(path)
         if os.path.islink(target):  # such as /dev/stdout; the kit would replace the link

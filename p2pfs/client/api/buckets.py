@@ -7,15 +7,15 @@ import warnings
 from collections.abc import Callable, Iterator, Sequence
 
 from p2pfs import errors
+from p2pfs.buckets.declarations import Applied, ApplyRequest
+from p2pfs.buckets.names import SCHEME, check_text, is_folder_name, split_name
 from p2pfs.client.answers import Bucket, OnProgress
 from p2pfs.client.api.list_and_remove import NamesApi
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion, StoredObjects
 from p2pfs.client.part_files import local_errors, local_path
-from p2pfs.core.buckets.names import SCHEME, check_text, is_folder_name, split_name
-from p2pfs.core.json_records import decode, encode
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.declarations import Applied, ApplyRequest
+from p2pfs.formats.json_records import decode, encode
+from p2pfs.protocol import wire
 
 
 @checks_arguments

@@ -15,11 +15,11 @@ from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.settings import NodeLocation
-from p2pfs.crypt import is_link
+from p2pfs.formats.crypt import is_link
 
 if TYPE_CHECKING:
     from p2pfs.client.encrypted_links import EncryptedRef
-    from p2pfs.crypt.encrypted_content import EncryptedContent
+    from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 
 
 @checks_arguments

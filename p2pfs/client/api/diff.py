@@ -8,16 +8,16 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
+from p2pfs.buckets.names import SCHEME, is_folder_name
 from p2pfs.client.api.get import GetApi
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.share import is_share_link
-from p2pfs.core.buckets.names import SCHEME, is_folder_name
-from p2pfs.crypt import is_link
+from p2pfs.formats.crypt import is_link
 
 if TYPE_CHECKING:
     from p2pfs.client.download.get import Resolved
-    from p2pfs.core.ipld.tree_change import Change
+    from p2pfs.formats.ipld.tree_change import Change
 
 
 def is_local(side: Ref) -> bool:
@@ -92,7 +92,7 @@ class DiffApi(GetApi):
         """Add this machine's time zone to `NAME@DATE`, as other methods require. A name or other REF is unchanged."""
         if "@" not in ref or is_link(ref) or is_share_link(ref):
             return ref
-        from p2pfs.core.meta.version_refs import NEEDS_ZONE, DatedRef
+        from p2pfs.catalog.version_refs import NEEDS_ZONE, DatedRef
 
         dated = DatedRef.parse(ref)
         if dated is None or dated.zone:

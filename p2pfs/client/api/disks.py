@@ -11,9 +11,9 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.reports import DiskChange, DiskRecovery, DiskSettings, DiskUpgrade, Impact
 from p2pfs.client.rpc.calls import Tick
 from p2pfs.client.rpc.connection_pool import is_socket_path
-from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.json_records import decode
-from p2pfs.crypt import is_link
+from p2pfs.disks.disk_report import DiskReport
+from p2pfs.formats.crypt import is_link
+from p2pfs.formats.json_records import decode
 
 
 @checks_arguments

@@ -15,16 +15,16 @@ from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.download import special_files
 from p2pfs.client.part_files import Sha256, local_errors, local_path
 from p2pfs.client.share import is_share_link
-from p2pfs.core.file_selection import SkippedEntry
-from p2pfs.crypt import is_link
+from p2pfs.formats.crypt import is_link
+from p2pfs.local.file_selection import SkippedEntry
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pfs.client.download.get_options import GetOptions
     from p2pfs.client.download.update_directory import Updated
-    from p2pfs.core.ipld.cid import CID
-    from p2pfs.crypt.encrypted_content import EncryptedContent
+    from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+    from p2pfs.formats.ipld.cid import CID
 
 BUFFER_BYTES = 128 * 1024
 MOUNT_CACHE_BYTES, MIN_MOUNT_CACHE_BYTES = 32 * 1024 * 1024, 16 * 1024 * 1024

@@ -7,6 +7,7 @@ from collections.abc import Generator, Iterator, Mapping
 from typing import Any, TypeVar
 
 from p2pfs import errors
+from p2pfs.buckets.names import SCHEME
 from p2pfs.client.answers import (
     Bucket,
     Entry,
@@ -27,10 +28,9 @@ from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
-from p2pfs.crypt import is_link
+from p2pfs.formats.crypt import is_link
+from p2pfs.formats.json_records import decode
+from p2pfs.protocol import wire
 
 FIRST_PAGE_ROWS, PAGE = 100, 1000
 """Rows per request. The first page is small, so that a long listing starts to appear immediately."""
@@ -62,7 +62,7 @@ class NamesApi(ClientBase):
         return self._calls.rows(self._deadline(), Entry, "LIST", ref)
 
     def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry, None, bytes]:
-        from p2pfs.local_tree import MAX_TREE_DEPTH
+        from p2pfs.local.tree_walk import MAX_TREE_DEPTH
 
         if depth > MAX_TREE_DEPTH:
             raise errors.Refused(f"{path[:200]!r}: over {MAX_TREE_DEPTH} nested directories")

@@ -15,11 +15,11 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.reports import KeyWarning
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
+from p2pfs.formats.json_records import decode
+from p2pfs.protocol import wire
 
 if TYPE_CHECKING:
-    from p2pfs.core.master_keys.key_text import Key
+    from p2pfs.buckets.master_keys.key_text import Key
 
 POLL_S = 0.5
 
@@ -96,7 +96,7 @@ class MasterKeysApi(ClientBase):
 
         Raises Refused if it exists, unless it has that material, and Unready if too few members can save it.
         """
-        from p2pfs.core.master_keys import key_text, wrapping
+        from p2pfs.buckets.master_keys import key_text, wrapping
 
         request = {"do": "new", "name": wrapping.key_name(name)}
         if material is not None:
@@ -141,8 +141,8 @@ class MasterKeysApi(ClientBase):
         Raises NotFound if there are none. Raises Refused for a symbolic link, if the file exists without `force`, and
         if it is an export that has other keys, is damaged, or has another passphrase.
         """
-        from p2pfs.core.master_keys import key_text
-        from p2pfs.crypt import key_export
+        from p2pfs.buckets.master_keys import key_text
+        from p2pfs.formats.crypt import key_export
 
         target = local_path(path)
         if os.path.islink(target):  # such as /dev/stdout; the keys would replace the link
@@ -167,7 +167,7 @@ class MasterKeysApi(ClientBase):
     def _may_replace(self, path: str, keys: list[Key]) -> bool:
         """Return whether `keys` are known to include all that a file has. Raises Refused if it is an export with more.
         """
-        from p2pfs.core.master_keys import key_text
+        from p2pfs.buckets.master_keys import key_text
 
         remedy = "so it is not replaced; keep it, and export to another file"
         try:
@@ -188,8 +188,8 @@ class MasterKeysApi(ClientBase):
 
     def _read_keys(self, path: str) -> bytes:
         """Return the text of an export. Raises Corrupt, and UsageError if it needs a passphrase and there is none."""
-        from p2pfs.core.master_keys import key_text
-        from p2pfs.crypt import key_export
+        from p2pfs.buckets.master_keys import key_text
+        from p2pfs.formats.crypt import key_export
 
         with local_errors(path), open(path, "rb") as file:
             data = file.read(key_text.MAX_BYTES)
@@ -201,8 +201,8 @@ class MasterKeysApi(ClientBase):
         A kit also opens the later keys that a mirror, an import or this cluster has in escrow. Raises NotFound, and
         Corrupt if the file has no intact key or the passphrase is wrong.
         """
+        from p2pfs.buckets.master_keys import key_text
         from p2pfs.client.kit_file import is_kit, read_kit
-        from p2pfs.core.master_keys import key_text
 
         source, recovery_keys = local_path(path), []
         if is_kit(source):

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments
-from p2pfs.core.json_records import decode
-from p2pfs.core.mirror.reports import MirrorEntry, MirrorResult, MirrorState
-from p2pfs.core.protocol import wire
+from p2pfs.formats.json_records import decode
+from p2pfs.mirror.reports import MirrorEntry, MirrorResult, MirrorState
+from p2pfs.protocol import wire
 
 OnEntry = Callable[[MirrorEntry], None]
 

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, check_finite, checks_arguments, ref_text
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
-from p2pfs.crypt import is_link
+from p2pfs.formats.crypt import is_link
+from p2pfs.formats.json_records import decode
+from p2pfs.protocol import wire
 
 DEFAULT_EXPIRES_S = 7 * 24 * 3600
 

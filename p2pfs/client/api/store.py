@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from typing import IO, Any
 
 from p2pfs import errors
+from p2pfs.buckets.names import SCHEME
 from p2pfs.client.answers import Imported, OnProgress
 from p2pfs.client.api.buckets import BucketsApi
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.upload.receipts import Stored
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.file_selection import FileSelection
+from p2pfs.local.file_selection import FileSelection
 
 
 @checks_arguments

@@ -20,10 +20,10 @@ from typing import IO
 
 from p2pfs import errors
 from p2pfs.client import part_files
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.dagpb import MAX_BLOCK_BYTES
-from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, SHA2_512, code_of, digest_of, matches
-from p2pfs.core.meta import ledger_dump
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.dagpb import MAX_BLOCK_BYTES
+from p2pfs.formats.ipld.multihash import BLAKE3, SHA2_256, SHA2_512, code_of, digest_of, matches
+from p2pfs.ledger.storage import ledger_dump
 
 DUMP, NEW_DUMP, INCOMPLETE, BLOCKS = "ledger.jsonl", "ledger.jsonl.part", "ledger-incomplete.jsonl", "blocks"
 _SUFFIXES = {SHA2_256: "", BLAKE3: ".blake3", SHA2_512: ".sha2-512"}

@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from typing import IO, Any
 
 from p2pfs import errors
-from p2pfs.core import ledger_merge
-from p2pfs.core.meta import ledger_dump
-from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.meta.ledger_dump import DIGEST_MASK, MAX_LINE_BYTES, DumpCheckpoint
+from p2pfs.backup import ledger_merge
+from p2pfs.ledger.rows import Row, RowKey
+from p2pfs.ledger.storage import ledger_dump
+from p2pfs.ledger.storage.ledger_dump import DIGEST_MASK, MAX_LINE_BYTES, DumpCheckpoint
 
 _WHERE_KEY = "(bucket, key, kind, version) = (?, ?, ?, ?)"
 

@@ -11,6 +11,11 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.backup import ledger_merge
+from p2pfs.backup.ledger_merge import PIN
+from p2pfs.buckets.master_keys.registry import with_wrapped_keys
+from p2pfs.buckets.rows import BUCKET, OBJECT, VERSION
 from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.backup.directory_layout import BackupFolder, block_name
 from p2pfs.client.backup.dump_reader import Dump, read_dump, temporary_database
@@ -18,16 +23,11 @@ from p2pfs.client.backup.results import Exported, OnRow, RowResult
 from p2pfs.client.part_files import sync_folder
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core import ledger_merge
-from p2pfs.core.auth.key_format import KEY_KINDS
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.branch import BlockLoader
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ledger_merge import PIN
-from p2pfs.core.master_keys.registry import with_wrapped_keys
-from p2pfs.core.meta.ledger import Row, value_of
-from p2pfs.core.protocol import block_batch, wire
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.branch import BlockLoader
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.ledger.rows import Row, value_of
+from p2pfs.protocol import block_batch, wire
 
 THREADS = 4
 MAX_PENDING = 16

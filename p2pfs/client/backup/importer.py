@@ -10,6 +10,11 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.backup import ledger_merge
+from p2pfs.backup.ledger_merge import KEPT, MINOR_DIFFERENCE, MISSING, Scope
+from p2pfs.buckets.master_keys import registry
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.rows import BUCKET, PARITY, parity_row_key
 from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.backup.directory_layout import BackupFolder
 from p2pfs.client.backup.dump_reader import read_dump
@@ -17,15 +22,10 @@ from p2pfs.client.backup.results import Merged, OnRow, RowResult
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
-from p2pfs.core import ledger_merge
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.rows import BUCKET, PARITY, parity_row_key
-from p2pfs.core.ipld import car, dag
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ledger_merge import KEPT, MINOR_DIFFERENCE, MISSING, Scope
-from p2pfs.core.master_keys import registry
-from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.protocol import wire
+from p2pfs.formats.ipld import car, dag
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.ledger.rows import Row, RowKey
+from p2pfs.protocol import wire
 
 BATCH_BYTES = 512 * 1024
 

@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO
 
-from p2pfs import errors, local_tree
+from p2pfs import errors
 from p2pfs.client.download import decrypt, matching_ranges
 from p2pfs.client.download.dir_blocks import fetch_batch
 from p2pfs.client.download.get import Resolved
@@ -17,12 +17,13 @@ from p2pfs.client.download.remote_file import MAX_WINDOW_BYTES
 from p2pfs.client.download.update_directory import DirUpdate
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.file_selection import FileSelection
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.ipld.tree_change import Change
-from p2pfs.core.ipld.tree_diff import TreeDiff
-from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Multihash
+from p2pfs.formats.ipld.tree_change import Change
+from p2pfs.formats.ipld.tree_diff import TreeDiff
+from p2pfs.local import tree_walk
+from p2pfs.local.file_selection import FileSelection
 
 MAX_CACHED_BLOCKS = 64
 
@@ -106,7 +107,7 @@ def without_excluded(changes: list[Change], folder: str, selection: FileSelectio
     if not excluded:
         return changes
     start = len(os.path.join(os.path.realpath(os.fsencode(folder)), b""))
-    for event in local_tree.scan(folder, selection):
+    for event in tree_walk.scan(folder, selection):
         excluded.discard(event.path[start:].decode("utf-8", "surrogateescape"))
     # What cannot be read is not stored either, but the user did not ask for that.
     unread = {os.fsdecode(os.fsencode(it.path)[start:]) for it in selection.skipped if it.is_flaw}

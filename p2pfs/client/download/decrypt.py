@@ -15,15 +15,15 @@ from p2pfs.client.download.get_file import ByteCounter, write_at
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.thread_map import THREADS, map_ordered
-from p2pfs.core.ipld.cid import CID
-from p2pfs.crypt import directory_index, segments
-from p2pfs.crypt.directory_index import IndexRow
-from p2pfs.crypt.encrypted_content import Decryption, EncryptedContent, ReadStored
-from p2pfs.crypt.segments import HEADER_BYTES
+from p2pfs.formats.crypt import directory_index, segments
+from p2pfs.formats.crypt.directory_index import IndexRow
+from p2pfs.formats.crypt.encrypted_content import Decryption, EncryptedContent, ReadStored
+from p2pfs.formats.crypt.segments import HEADER_BYTES
+from p2pfs.formats.ipld.cid import CID
 
 if TYPE_CHECKING:
     from p2pfs.client.download.matching_ranges import BlockRange
-    from p2pfs.core.ipld.branch import BlockLoader
+    from p2pfs.formats.ipld.branch import BlockLoader
 
 SPOOL_BYTES = 1024 * 1024
 """Bytes of an encrypted index kept in memory. A larger one spills to an anonymous temporary file."""

@@ -13,10 +13,10 @@ from p2pfs import errors
 from p2pfs.client.download import matching_ranges
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.ipld import branch
-from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
-from p2pfs.core.ipld.multihash import Multihash, matches
-from p2pfs.core.protocol import block_batch
+from p2pfs.formats.ipld import branch
+from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.formats.ipld.multihash import Multihash, matches
+from p2pfs.protocol import block_batch
 
 BATCH_SIZE = 32
 """Blocks per request. This many full shards fit into one message."""

@@ -12,10 +12,10 @@ from p2pfs.client.download.file_attributes import parse_attrs
 from p2pfs.client.download.get_directory import DirDownload, FileJob, TreeBuilder
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.ipld.cid import CID
-from p2pfs.crypt import directory_index
-from p2pfs.crypt.directory_index import GROUP, IndexRow
-from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt import directory_index
+from p2pfs.formats.crypt.directory_index import GROUP, IndexRow
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.ipld.cid import CID
 
 
 class EncryptedDirDownload(DirDownload):

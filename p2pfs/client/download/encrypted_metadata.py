@@ -12,11 +12,11 @@ from p2pfs.client.download import decrypt
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.ipld.cid import CID
-from p2pfs.crypt import attributes, segments
-from p2pfs.crypt.directory_index import IndexRow
-from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.crypt.segments import Cipher, Segment
+from p2pfs.formats.crypt import attributes, segments
+from p2pfs.formats.crypt.directory_index import IndexRow
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.segments import Cipher, Segment
+from p2pfs.formats.ipld.cid import CID
 
 
 class LinesWriter:

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.client import part_files
 from p2pfs.client.part_files import keeps_rights
-from p2pfs.core.source.origin import Origin
+from p2pfs.local.origin import Origin
 
 PERMISSIONS = 0o777 | stat.S_ISVTX
 """The setuid and setgid bits are unsafe on untrusted files, so a download never adds them."""

@@ -6,6 +6,7 @@ import os
 from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
+from p2pfs.buckets.names import split_version
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Stat
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, parse_attrs, saving
@@ -14,15 +15,14 @@ from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.partial_directory import UNDELIVERED, is_unfinished
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.buckets.names import split_version
-from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
-from p2pfs.core.source.origin import Origin
+from p2pfs.formats.ipld.cid import CID, begins_with_cid
+from p2pfs.formats.json_records import decode
+from p2pfs.local.origin import Origin
+from p2pfs.protocol import wire
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update_directory import Updated
-    from p2pfs.crypt.encrypted_content import EncryptedContent
+    from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 
 
 class Resolved(NamedTuple):

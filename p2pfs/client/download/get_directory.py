@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from p2pfs import errors
+from p2pfs.catalog.pins import MAX_COUNT
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
@@ -33,19 +34,18 @@ from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.ipld import branch
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.dagpb import PBLink
-from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.ipld.unixfs import TYPE_DIRECTORY, UnixFs
-from p2pfs.core.meta.pins import MAX_COUNT
-from p2pfs.core.protocol import block_batch, wire
-from p2pfs.core.source.origin import Origin
+from p2pfs.formats.ipld import branch
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.dagpb import PBLink
+from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.formats.ipld.unixfs import TYPE_DIRECTORY, UnixFs
+from p2pfs.local.origin import Origin
+from p2pfs.protocol import block_batch, wire
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update.atomic_replace import Destination
-    from p2pfs.crypt.directory_index import IndexRow
-    from p2pfs.crypt.encrypted_content import EncryptedContent
+    from p2pfs.formats.crypt.directory_index import IndexRow
+    from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 
 CONCURRENT_FETCHES = 4
 """Number of concurrent fetches, each over its own connection."""

@@ -6,13 +6,13 @@ import os
 from collections.abc import Callable, Iterator
 
 from p2pfs import errors
+from p2pfs.base.sparse import is_hole, is_zero
 from p2pfs.client.answers import FetchEnd, OnProgress, Progress, ReadEnd, Stat
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
-from p2pfs.sparse import is_hole, is_zero
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import decode
+from p2pfs.protocol import wire
 
 
 class ByteCounter:

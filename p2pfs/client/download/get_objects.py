@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import IO
 
 from p2pfs import errors
+from p2pfs.buckets.names import split_name
 from p2pfs.client import part_files
 from p2pfs.client.answers import OnProgress
 from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion
@@ -22,15 +23,14 @@ from p2pfs.client.download.partial_directory import is_unfinished
 from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.buckets.names import split_name
-from p2pfs.core.file_selection import SkippedEntry
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.directory import check_name
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
-from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.local_tree import MAX_TREE_DEPTH
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.directory import check_name
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.formats.json_records import decode
+from p2pfs.local.file_selection import SkippedEntry
+from p2pfs.local.tree_walk import MAX_TREE_DEPTH
+from p2pfs.protocol import wire
 
 SPOOL_BYTES = 256 * 1024
 """A listing larger than this spills from memory to a file."""

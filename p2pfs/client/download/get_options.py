@@ -7,14 +7,14 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.buckets.names import SCHEME
+from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import decode
-from p2pfs.core.meta.pin_notes import PinNotes
-from p2pfs.core.source.notes import SourceNotes
-from p2pfs.core.source.origin import Origin
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import decode
+from p2pfs.formats.source_notes import SourceNotes
+from p2pfs.local.origin import Origin
 
 
 class _Response(NamedTuple):

@@ -15,11 +15,11 @@ from itertools import accumulate, pairwise
 
 import xxhash
 
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.branch import BlockLoader
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.dagpb import PBLink
-from p2pfs.core.ipld.multihash import Multihash, matches
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.branch import BlockLoader
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.dagpb import PBLink
+from p2pfs.formats.ipld.multihash import Multihash, matches
 
 MAX_BYTES = 256 * 1024 * 1024
 """Total size of the cache. The least recently used files are evicted first."""

@@ -10,12 +10,12 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.ipld import branch, dag
-from p2pfs.core.ipld.branch import BlockLoader
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Buffer, matches
-from p2pfs.crypt.encrypted_content import EncryptedContent, ReadStored
-from p2pfs.crypt.segments import SEGMENT_BYTES, Cipher, Segment, segments
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent, ReadStored
+from p2pfs.formats.crypt.segments import SEGMENT_BYTES, Cipher, Segment, segments
+from p2pfs.formats.ipld import branch, dag
+from p2pfs.formats.ipld.branch import BlockLoader
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Buffer, matches
 
 MAX_OFFSET = 1 << 63
 

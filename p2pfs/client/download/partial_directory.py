@@ -105,7 +105,7 @@ class Missing:
         """If anything is missing, raise an error that names it. It is NotFound only if waiting cannot help."""
         if not self.entries:
             return
-        from p2pfs.core.ipld.directory import quote_name  # slow to load, and a single file does not need it
+        from p2pfs.formats.ipld.directory import quote_name  # slow to load, and a single file does not need it
 
         cause = min((error for _, error in self.entries), key=lambda it: not it.is_retryable)
         paths = [quote_name(b"/".join(names) or b".") for names in sorted(names for names, _ in self.entries)]

@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 
 MIN_WINDOW_BYTES = 128 * 1024
 """Request size for the first read and for a read after a seek."""

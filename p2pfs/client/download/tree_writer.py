@@ -17,9 +17,9 @@ from p2pfs import errors
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, close_to_others
 from p2pfs.client.download.local_caches import clock_ns
 from p2pfs.client.part_files import PRIVATE_MODE, grant_owner_access
-from p2pfs.core.ipld.directory import check_name, quote_name
-from p2pfs.core.source.origin import Origin
-from p2pfs.local_tree import DIR_FLAGS, MAX_TREE_DEPTH, TYPE_NAMES, raise_os_error
+from p2pfs.formats.ipld.directory import check_name, quote_name
+from p2pfs.local.origin import Origin
+from p2pfs.local.tree_walk import DIR_FLAGS, MAX_TREE_DEPTH, TYPE_NAMES, raise_os_error
 
 MAX_TREE_ENTRIES = 1 << 24
 """Limit on the total entries of a created tree, because a few blocks can expand to any number of files."""

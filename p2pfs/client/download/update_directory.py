@@ -7,7 +7,8 @@ import os
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from p2pfs import errors, linux
+from p2pfs import errors
+from p2pfs.base import linux
 from p2pfs.client.answers import Entry
 from p2pfs.client.download import decrypt, matching_ranges
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
@@ -19,13 +20,13 @@ from p2pfs.client.download.local_caches import DirectoryCache, HashCache
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.partial_directory import UNDELIVERED, listed, mark_finished
 from p2pfs.client.download.update.tree_updater import TreeUpdater
-from p2pfs.core.file_selection import SkippedEntry
-from p2pfs.core.ipld import branch, dag
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.dagpb import PBLink
-from p2pfs.core.ipld.tree_change import Change
-from p2pfs.core.source.origin import Origin
-from p2pfs.local_nodes import check_not_of_node
+from p2pfs.formats.ipld import branch, dag
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.dagpb import PBLink
+from p2pfs.formats.ipld.tree_change import Change
+from p2pfs.local.file_selection import SkippedEntry
+from p2pfs.local.node_files import check_not_of_node
+from p2pfs.local.origin import Origin
 
 Ranges = list[tuple[int, int]]
 """(start, stop) byte ranges of a file."""

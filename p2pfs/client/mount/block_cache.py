@@ -19,12 +19,12 @@ from p2pfs.client.download.dir_blocks import fetch_batch
 from p2pfs.client.mount.tree_nodes import FRESH_S, Directory, Node
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.ipld import branch
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.dag import Span
-from p2pfs.core.ipld.lanes import LANES
-from p2pfs.core.ipld.multihash import Multihash, digest_of, match_each
-from p2pfs.core.protocol.block_batch import MAX_BLOCKS_PER_BATCH
+from p2pfs.formats.ipld import branch
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.dag import Span
+from p2pfs.formats.ipld.lanes import LANES
+from p2pfs.formats.ipld.multihash import Multihash, digest_of, match_each
+from p2pfs.protocol.block_batch import MAX_BLOCKS_PER_BATCH
 
 T = TypeVar("T")
 RETRY_S = 0.1

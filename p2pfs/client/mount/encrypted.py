@@ -19,9 +19,9 @@ from p2pfs.client.mount.tree_nodes import (
     Node,
     mounted_name,
 )
-from p2pfs.crypt import directory_index, segments
-from p2pfs.crypt.directory_index import IndexRow
-from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt import directory_index, segments
+from p2pfs.formats.crypt.directory_index import IndexRow
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 
 
 class EncryptedFile(File):

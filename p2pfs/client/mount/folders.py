@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from p2pfs.buckets.folder_pages import MAX_ENTRIES, FolderEntry, FolderPage, FolderRequest
+from p2pfs.buckets.names import is_utf8
 from p2pfs.client.mount.block_cache import Blocks
 from p2pfs.client.mount.encrypted import EncryptedFile
 from p2pfs.client.mount.stored_content import Neighbours, StoredFile, stored_nodes
@@ -17,11 +19,9 @@ from p2pfs.client.mount.tree_nodes import (
     is_alias,
     mounted_name,
 )
-from p2pfs.core.buckets.names import is_utf8
-from p2pfs.core.json_records import encode
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.folder_pages import MAX_ENTRIES, FolderEntry, FolderPage, FolderRequest
-from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.json_records import encode
+from p2pfs.protocol import wire
 
 MIN_WINDOW = 4
 

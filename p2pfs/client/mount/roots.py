@@ -10,6 +10,8 @@ import time
 from collections.abc import Iterator
 
 from p2pfs import errors
+from p2pfs.buckets.folder_pages import MAX_ENTRIES, FolderEntry
+from p2pfs.buckets.names import SCHEME, check_text, is_bucket_name, split_name
 from p2pfs.client.answers import Bucket
 from p2pfs.client.encrypted_links import EncryptedRef
 from p2pfs.client.mount.block_cache import Blocks
@@ -26,11 +28,9 @@ from p2pfs.client.mount.tree_nodes import (
 )
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.buckets.names import SCHEME, check_text, is_bucket_name, split_name
-from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.folder_pages import MAX_ENTRIES, FolderEntry
+from p2pfs.formats.ipld.cid import CID, begins_with_cid
+from p2pfs.formats.json_records import decode
+from p2pfs.protocol import wire
 
 
 def find_root(blocks: Blocks, ref: str | EncryptedRef | None) -> Directory:

@@ -19,11 +19,11 @@ from p2pfs.client.mount.tree_nodes import (
     Unreadable,
     mounted_name,
 )
-from p2pfs.core.ipld import branch, dag, hamt
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.dag import Span
-from p2pfs.core.ipld.unixfs import TYPE_SHARD
-from p2pfs.core.protocol import block_batch, wire
+from p2pfs.formats.ipld import branch, dag, hamt
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.dag import Span
+from p2pfs.formats.ipld.unixfs import TYPE_SHARD
+from p2pfs.protocol import block_batch, wire
 
 PAGE_ENTRIES = 128
 NEAR_ENTRIES = 2

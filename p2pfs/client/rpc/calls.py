@@ -10,8 +10,8 @@ from p2pfs import errors
 from p2pfs.client.answers import Explanation, Placement
 from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.verbs import READ, VERBS
+from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import READ, VERBS
 
 Row = TypeVar("Row")
 End = TypeVar("End")

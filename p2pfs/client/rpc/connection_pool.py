@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.features import explain_unknown_verb
-from p2pfs.core.protocol import wire
+from p2pfs.cluster.features import explain_unknown_verb
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.framed_socket import TimeLimits
+from p2pfs.protocol import wire
 
 if TYPE_CHECKING:
     import ssl

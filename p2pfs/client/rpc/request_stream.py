@@ -17,8 +17,8 @@ from p2pfs import errors
 from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import Connection
+from p2pfs.protocol import wire
 
 KEEPALIVE_S = 15.0
 """A keepalive is sent after this long without data. The node gives up after 60 s of silence."""

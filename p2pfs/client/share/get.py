@@ -18,11 +18,11 @@ from p2pfs.client.download.partial_directory import TREE, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.share.http_reader import Remote, is_expired
-from p2pfs.core.file_selection import SkippedEntry
-from p2pfs.core.ipld.directory import check_name
-from p2pfs.core.protocol.share_transfer import Entry, Head
-from p2pfs.core.source.origin import Origin
-from p2pfs.local_tree import MAX_TREE_DEPTH
+from p2pfs.formats.ipld.directory import check_name
+from p2pfs.local.file_selection import SkippedEntry
+from p2pfs.local.origin import Origin
+from p2pfs.local.tree_walk import MAX_TREE_DEPTH
+from p2pfs.shares.share_transfer import Entry, Head
 
 DEFAULT_NAME = "shared"
 

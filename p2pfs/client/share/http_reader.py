@@ -15,12 +15,12 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from p2pfs import errors
+from p2pfs.access import https_trust
+from p2pfs.access.https_trust import fingerprint
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.share import URL_PATTERN
-from p2pfs.core.auth import https_trust, share_links
-from p2pfs.core.auth.https_trust import fingerprint
-from p2pfs.core.protocol import share_transfer
-from p2pfs.core.protocol.share_transfer import Head
+from p2pfs.shares import share_links, share_transfer
+from p2pfs.shares.share_transfer import Head
 
 RETRY_PAUSES_S = (0.0, 0.5, 2.0)
 """The pauses after successive failures without progress. The first is often just an idle connection that was closed."""

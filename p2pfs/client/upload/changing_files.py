@@ -10,9 +10,9 @@ from typing import Self, TypeVar
 
 from p2pfs import errors
 from p2pfs.client.rpc.request_stream import RequestStream
-from p2pfs.core.file_selection import FileSelection
-from p2pfs.core.protocol import wire
-from p2pfs.local_tree import FileAttributes, ReadFailed, is_unchanged, read_stable, reading, stat_attributes
+from p2pfs.local.file_selection import FileSelection
+from p2pfs.local.tree_walk import FileAttributes, ReadFailed, is_unchanged, read_stable, reading, stat_attributes
+from p2pfs.protocol import wire
 
 T = TypeVar("T")
 

@@ -24,15 +24,15 @@ from p2pfs.client.upload import notes
 from p2pfs.client.upload import send as upload_send
 from p2pfs.client.upload.changing_files import InlineSender, check_any_readable, skip_unreadable, steadily
 from p2pfs.client.upload.receipts import Stored, parse_receipt
-from p2pfs.core.file_selection import FileSelection
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.directory import quote_name
-from p2pfs.crypt import attributes, directory_index, keys, segments
-from p2pfs.crypt.directory_index import IndexRow
-from p2pfs.crypt.links import EncryptedLink
-from p2pfs.crypt.notes import NONCE_BYTES, seal
-from p2pfs.crypt.segments import KEY_BYTES, PREFIX_BYTES, SALT_BYTES, Cipher, Segment
-from p2pfs.local_tree import (
+from p2pfs.formats.crypt import attributes, directory_index, keys, segments
+from p2pfs.formats.crypt.directory_index import IndexRow
+from p2pfs.formats.crypt.links import EncryptedLink
+from p2pfs.formats.crypt.notes import NONCE_BYTES, seal
+from p2pfs.formats.crypt.segments import KEY_BYTES, PREFIX_BYTES, SALT_BYTES, Cipher, Segment
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.local.file_selection import FileSelection
+from p2pfs.local.tree_walk import (
     Event,
     FileAttributes,
     ReadFailed,

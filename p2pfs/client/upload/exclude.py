@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from p2pfs import errors
 from p2pfs.client.part_files import local_errors, local_path
-from p2pfs.core.file_selection import FileSelection
-from p2pfs.core.gitignore import Patterns
-from p2pfs.local_tree import MAX_PATTERNS_BYTES, pattern_lines
+from p2pfs.local.file_selection import FileSelection
+from p2pfs.local.gitignore import Patterns
+from p2pfs.local.tree_walk import MAX_PATTERNS_BYTES, pattern_lines
 
 Path = str | os.PathLike[str]
 

@@ -10,7 +10,7 @@ from p2pfs import errors
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream
-from p2pfs.core.file_selection import FileSelection
+from p2pfs.local.file_selection import FileSelection
 
 EMPTY_FILE = "bafkqaaa"
 """A CID that holds its content, so that asking about it reads no block."""

@@ -7,10 +7,10 @@ from typing import Any, NamedTuple
 
 from p2pfs.client.notebook import add_notebook_repr
 from p2pfs.client.parity_answers import Survives
-from p2pfs.core.file_selection import FileSelection, SkippedEntry
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import decode
-from p2pfs.core.pattern_check import UnmatchedPattern
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import decode
+from p2pfs.local.file_selection import FileSelection, SkippedEntry
+from p2pfs.local.pattern_check import UnmatchedPattern
 
 
 class Stored(NamedTuple):

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from typing import IO, Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.buckets.names import SCHEME
 from p2pfs.client.answers import Imported, OnProgress
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.calls import Calls
@@ -29,13 +30,11 @@ from p2pfs.client.upload.changing_files import (
     steadily,
 )
 from p2pfs.client.upload.receipts import Stored, parse_receipt
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.file_selection import FileSelection
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
-from p2pfs.local_tree import (
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.formats.json_records import decode
+from p2pfs.local.file_selection import FileSelection
+from p2pfs.local.tree_walk import (
     Event,
     ReadFailed,
     base_name,
@@ -46,6 +45,7 @@ from p2pfs.local_tree import (
     scan,
     stat_attributes,
 )
+from p2pfs.protocol import wire
 
 
 def store(

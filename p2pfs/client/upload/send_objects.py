@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.buckets.names import SCHEME, split_name
 from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.bucket_answers import StoredObjects
 from p2pfs.client.rpc.calls import Calls
@@ -17,12 +18,11 @@ from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.upload import notes, send
 from p2pfs.client.upload.changing_files import check_any_readable
-from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.file_selection import FileSelection, is_private
-from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES
-from p2pfs.core.protocol import block_batch, object_batch, wire
-from p2pfs.local_tree import Event, ReadFailed, is_unchanged, open_file, reading, scan
+from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.ledger.rows import MAX_KEY_BYTES
+from p2pfs.local.file_selection import FileSelection, is_private
+from p2pfs.local.tree_walk import Event, ReadFailed, is_unchanged, open_file, reading, scan
+from p2pfs.protocol import block_batch, object_batch, wire
 
 CONCURRENT_REQUESTS = 4
 MAX_PENDING = 2 * CONCURRENT_REQUESTS

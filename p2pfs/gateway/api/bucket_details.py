@@ -5,13 +5,13 @@ from __future__ import annotations
 import json
 from typing import Any, Literal, NamedTuple
 
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.encryption import SSE_KMS
-from p2pfs.core.buckets.rows import DEFAULT_PARITY, OBJECT, PART, UPLOAD, VERSION, BucketInfo, parity_row_key
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.buckets.encryption import SSE_KMS
+from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.buckets.rows import DEFAULT_PARITY, OBJECT, PART, UPLOAD, VERSION, BucketInfo, parity_row_key
+from p2pfs.formats.redundancy import Redundancy
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.files.revisions import revision_of
+from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats.access import public_access
 from p2pfs.s3_formats.lifecycle_rules import LifecycleRule, from_stored
 

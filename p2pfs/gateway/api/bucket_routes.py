@@ -6,10 +6,9 @@ from collections.abc import Callable, Mapping
 from typing import Literal, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.core.buckets.transactions import write_bucket
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.rows import BucketInfo
+from p2pfs.buckets.transactions import write_bucket
 from p2pfs.gateway.api.bucket_details import BucketDetails, BucketEncryption, BucketLock, access_of, describe, revisions
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.buckets import sse
@@ -17,7 +16,8 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.files.revisions import check_revision, revision_of
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
 from p2pfs.gateway.s3.handlers.access_control import read_policy
-from p2pfs.s3_formats import bucket_losses, checks, cors_xml, encryption_config, lifecycle_rules, object_lock_xml
+from p2pfs.protocol.rights import Right
+from p2pfs.s3_formats import bucket_losses, checks, cors_rules, encryption_config, lifecycle_rules, object_lock_xml
 from p2pfs.s3_formats.access import public_access
 from p2pfs.s3_formats.access.policies import LISTINGS
 from p2pfs.s3_formats.access.policy_conditions import Value
@@ -307,8 +307,8 @@ def _lockout(call: ApiCall, bucket: BucketInfo, policy: str) -> list[str]:
 
 @_update
 def _set_cors(call: ApiCall, bucket: BucketInfo) -> _Planned:
-    body = _new_document(call, cors_xml.to_text(bucket.cors), "the CORS configuration")
-    rules = cors_xml.parse(body) if body else []
+    body = _new_document(call, cors_rules.to_text(bucket.cors), "the CORS configuration")
+    rules = cors_rules.parse(body) if body else []
     return bucket_losses.of_cors(bucket, rules), {"cors": rules}
 
 
@@ -393,7 +393,7 @@ ROUTES = (
           "the policy", BucketDocument, admits_keys=True),
     _change("PUT", "/policy", _set_policy, "replace or remove the policy", BucketDocument, action="PutBucketPolicy"),
     Route("GET", "buckets/{bucket}/cors", Right.ADMINISTER,
-          _get_document("GetBucketCORS", lambda it: cors_xml.to_text(it.cors)), "the CORS rules", BucketDocument,
+          _get_document("GetBucketCORS", lambda it: cors_rules.to_text(it.cors)), "the CORS rules", BucketDocument,
           admits_keys=True),
     _change("PUT", "/cors", _set_cors, "replace or remove the CORS rules", BucketDocument, action="PutBucketCORS"),
     _change("PUT", "/redundancy", _set_redundancy, "choose parity or replicas", RedundancySetting, ()),

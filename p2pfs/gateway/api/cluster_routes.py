@@ -11,11 +11,11 @@ from p2pfs.client.answers import Peer, Transfer
 from p2pfs.client.doctor import Finding, beyond_status, diagnose
 from p2pfs.client.reports import Audited, DiskChange, Drained, Impact, Scrubbed, ScrubState, Status
 from p2pfs.config import is_loopback
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.status.capacity_trend import ClusterUsage
-from p2pfs.core.status.history import Events
+from p2pfs.disks.disk_report import DiskReport
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
+from p2pfs.health.capacity_trend import ClusterUsage
+from p2pfs.health.history import Events
+from p2pfs.protocol.rights import Right
 from p2pfs.units import format_size
 
 _URL = re.compile(r"https?://((?:[\w.-]+|\[[0-9a-fA-F:.]+\]):[0-9]{1,5})/")

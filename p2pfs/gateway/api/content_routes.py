@@ -21,12 +21,10 @@ from p2pfs.client.answers import (
 )
 from p2pfs.client.parity_text import coding_text, survives_text
 from p2pfs.client.upload.receipts import Stored
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.ipld.import_profile import CHUNKERS
-from p2pfs.core.ipld.multihash import HASHES
-from p2pfs.core.json_records import encode
-from p2pfs.core.protocol.wire import dump_json
-from p2pfs.crypt import is_link
+from p2pfs.formats.crypt import is_link
+from p2pfs.formats.ipld.import_profile import CHUNKERS
+from p2pfs.formats.ipld.multihash import HASHES
+from p2pfs.formats.json_records import encode
 from p2pfs.gateway.api.route_types import ApiCall, Parameter, Route, StreamedRows
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
 from p2pfs.gateway.common.node_api.catalog import Page
@@ -34,6 +32,8 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, conditional_write, expected_sha256
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, Unsatisfiable, Validators, failed_precondition, single_range
 from p2pfs.gateway.http.streaming import RangeBody
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.wire import dump_json
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
 MAX_PINS = 1000

@@ -9,9 +9,9 @@ from typing import Any
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
+from p2pfs.access.principal import NO_RIGHTS
 from p2pfs.client.rpc.calls import ResponseStream
-from p2pfs.core.auth.principal import NO_RIGHTS
-from p2pfs.core.json_records import encode
+from p2pfs.formats.json_records import encode
 from p2pfs.gateway.api import (
     bucket_routes,
     cluster_routes,

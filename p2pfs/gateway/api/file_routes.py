@@ -11,14 +11,14 @@ from werkzeug.formparser import FormDataParser
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.json_records import encode
-from p2pfs.core.protocol.wire import dump_json
+from p2pfs.formats.json_records import encode
 from p2pfs.gateway.api.json_body import parse_body, read_document
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.files import deletion, download, listing, lookup, metadata, move, upload, versions
 from p2pfs.gateway.files.file_rows import FileRow, redact
 from p2pfs.gateway.http.conditional import Validators, matches
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.wire import dump_json
 
 PATH = Parameter("path", str, "a pin's name, `s3://BUCKET/KEY` or `ipfs://CID`; a folder's ends with a slash")
 FILE = PATH._replace(is_required=True)

@@ -8,7 +8,7 @@ from typing import Any
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.json_records import decode
+from p2pfs.formats.json_records import decode
 from p2pfs.gateway.http.gather import gather_document
 
 MAX_BYTES = 1024 * 1024

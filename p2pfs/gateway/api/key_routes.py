@@ -6,14 +6,14 @@ import shlex
 from typing import Literal, NamedTuple
 
 from p2pfs import errors
+from p2pfs.access import https_trust
+from p2pfs.access.key_format import REGION, list_keys
+from p2pfs.buckets.names import is_bucket_name
 from p2pfs.client.reports import AccessKey, NewAccessKey
 from p2pfs.config import is_loopback
-from p2pfs.core.auth import https_trust
-from p2pfs.core.auth.key_format import REGION, list_keys
-from p2pfs.core.auth.rights import BACKUP, Right
-from p2pfs.core.buckets.names import is_bucket_name
-from p2pfs.core.json_records import decode
+from p2pfs.formats.json_records import decode
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Route
+from p2pfs.protocol.rights import BACKUP, Right
 
 
 class Key(NamedTuple):

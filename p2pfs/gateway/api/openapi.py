@@ -13,9 +13,9 @@ import typing
 from http import HTTPStatus
 from typing import Any
 
-from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.api.route_types import REST_PLACEHOLDERS, Parameter, Route, StreamedRows
+from p2pfs.protocol.rights import ROLES, Right
 
 CSP = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'"
 BINARY = {"type": "string", "format": "binary"}

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.protocol.rights import Right
 
 REST_PLACEHOLDERS = ("{ref}", "{name}", "{path}")
 """These end a path and match all that remains of it, including slashes. Any other matches one segment."""

@@ -1,6 +1,6 @@
 """Reads and writes buckets and objects in the ledger, for S3 and the HTTP API.
 
-`core/buckets/transactions.py` computes each write from the rows that are read here. It is recomputed if they changed.
+`buckets/transactions.py` computes each write from the rows that are read here. It is recomputed if they changed.
 """
 
 from __future__ import annotations
@@ -13,9 +13,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import green
-from p2pfs.core.buckets import encryption, object_lock, rows, transactions
-from p2pfs.core.buckets.object_lock import COMPLIANCE, Lock
-from p2pfs.core.buckets.rows import (
+from p2pfs.buckets import encryption, object_lock, rows, transactions
+from p2pfs.buckets.master_keys import wrapping
+from p2pfs.buckets.object_lock import COMPLIANCE, Lock
+from p2pfs.buckets.rows import (
     BUCKET_TTL_S,
     BucketInfo,
     Object,
@@ -25,12 +26,10 @@ from p2pfs.core.buckets.rows import (
     to_objects,
     version_number,
 )
-from p2pfs.core.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, KeyState
-from p2pfs.core.buckets.turns import Turns
-from p2pfs.core.master_keys import wrapping
-from p2pfs.core.meta.ledger import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, SourceRow, Txn
-from p2pfs.core.protocol.uploads import SmallPut
-from p2pfs.crypt import part_binding
+from p2pfs.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, KeyState
+from p2pfs.buckets.turns import Turns
+from p2pfs.buckets.uploads import SmallPut
+from p2pfs.formats.crypt import part_binding
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
 from p2pfs.gateway.buckets.object_headers import marker_headers
 from p2pfs.gateway.buckets.object_upload import ObjectUpload, SmallObjects
@@ -40,6 +39,7 @@ from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.gateway.common.ttl_cache import TtlCache, now_s
+from p2pfs.ledger.rows import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, SourceRow, Txn
 from p2pfs.s3_formats import checks
 from p2pfs.s3_formats.error_codes import S3Error
 

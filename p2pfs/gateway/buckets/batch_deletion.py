@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
 from p2pfs.gateway.buckets.batch_transaction import MAX_KEYS_PER_READ, BatchTransaction
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions

@@ -10,8 +10,9 @@ import functools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 
-from p2pfs.core.buckets.rows import OBJECT, WireRow
-from p2pfs.core.meta.ledger import (
+from p2pfs.buckets.rows import OBJECT, WireRow
+from p2pfs.gateway.common.node_api.ledger import LedgerClient
+from p2pfs.ledger.rows import (
     ABSENT,
     EXISTS,
     MAX_ROWS,
@@ -23,7 +24,6 @@ from p2pfs.core.meta.ledger import (
     Txn,
     weight,
 )
-from p2pfs.gateway.common.node_api.ledger import LedgerClient
 
 MAX_WEIGHT = 200 * 1024
 """With one more staged change, a transaction still fits into a batch of the Raft leader."""

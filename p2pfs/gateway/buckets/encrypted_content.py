@@ -10,14 +10,14 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Generator
 
-from p2pfs.core.buckets.rows import Object
-from p2pfs.core.checksums import Hash
-from p2pfs.crypt import part_binding, segments
-from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.crypt.segments import Cipher, Segment
+from p2pfs.buckets.rows import Object
+from p2pfs.formats.checksums import Hash
+from p2pfs.formats.crypt import part_binding, segments
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.segments import Cipher, Segment
 from p2pfs.gateway.common.node_api.uploads import ChunkSource
 from p2pfs.gateway.http.threads import SPOOL, compute
-from p2pfs.pacing.spool import Backlog
+from p2pfs.net.pacing.spool import Backlog
 
 CHUNKER = "fixed-1MiB"
 """Makes each segment a leaf."""

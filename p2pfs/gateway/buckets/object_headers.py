@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from werkzeug.http import http_date
 
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.http.conditional import Validators
 
 _http_date = functools.lru_cache(1024)(http_date)

@@ -1,4 +1,4 @@
-"""The upload of one object or part, from its first byte to the commit of its row (`node/upload.py`).
+"""The upload of one object or part, from its first byte to the commit of its row (`content/upload.py`).
 
 Callers see one way to write. Below it, a body of one leaf waits for its commit and then shares a WRITE with others, the
 node reads a plain body from the client's socket, and anything else is streamed to it.
@@ -13,14 +13,12 @@ from collections.abc import Iterator, Mapping
 from typing import Protocol
 
 from p2pfs import errors, green
-from p2pfs.batcher import Batcher
-from p2pfs.core.buckets.rows import Object, ObjectContent, parse_object
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import decode
-from p2pfs.core.meta.ledger import RowKey, Txn, weight
-from p2pfs.core.protocol import block_batch, object_batch, wire
-from p2pfs.core.protocol.uploads import Part, SmallPut, SmallPutResult, UploadRequest
-from p2pfs.crypt.segments import ciphertext_size
+from p2pfs.base.batcher import Batcher
+from p2pfs.buckets.rows import Object, ObjectContent, parse_object
+from p2pfs.buckets.uploads import Part, SmallPut, SmallPutResult, UploadRequest
+from p2pfs.formats.crypt.segments import ciphertext_size
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import decode
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import CHUNKER, Encryptor
 from p2pfs.gateway.buckets.sse_c import CustomerKey
@@ -28,7 +26,9 @@ from p2pfs.gateway.common.node_api.uploads import ChunkSource, UploadStream
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import Upload
 from p2pfs.gateway.http.body import Body, Decoder
-from p2pfs.pacing.budget import Budget
+from p2pfs.ledger.rows import RowKey, Txn, weight
+from p2pfs.net.pacing.budget import Budget
+from p2pfs.protocol import block_batch, object_batch, wire
 
 MAX_BATCHES_IN_FLIGHT = 4
 WRITE_BATCH_THRESHOLD = 16

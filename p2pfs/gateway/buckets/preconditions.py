@@ -8,7 +8,7 @@ from typing import NamedTuple, TypeVar
 
 from werkzeug.http import parse_date
 
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.object_headers import validator_headers, validators
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, failed_precondition, matches
 from p2pfs.s3_formats.error_codes import S3Error

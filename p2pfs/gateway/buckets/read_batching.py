@@ -6,13 +6,13 @@ import socket
 from collections.abc import Iterator
 
 from p2pfs import green
-from p2pfs.batcher import Batcher
-from p2pfs.core.buckets.rows import WireRow
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.protocol import object_batch, wire
+from p2pfs.base.batcher import Batcher
+from p2pfs.buckets.rows import WireRow
+from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.gateway.common.node_api.downloads import LeafRange
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.streaming import NodeRange
+from p2pfs.protocol import object_batch, wire
 
 MAX_BATCHES_IN_FLIGHT = 4
 READ_BATCH_THRESHOLD = 16

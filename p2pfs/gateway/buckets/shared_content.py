@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from p2pfs.core.buckets.rows import Object
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.redundancy import Coding, shared_coding
+from p2pfs.buckets.rows import Object
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.redundancy import Coding, shared_coding
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 
 

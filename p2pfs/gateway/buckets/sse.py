@@ -1,7 +1,7 @@
 """Chooses the key for an object's server-side encryption, and describes it in the row.
 
 With SSE-C the client sends the key (`sse_c`). With SSE-S3 and SSE-KMS each object has a random key, which its row
-holds wrapped by a master key of the cluster (`core/buckets/encryption.py`).
+holds wrapped by a master key of the cluster (`buckets/encryption.py`).
 The two differ only in who names the master key.
 """
 
@@ -15,13 +15,13 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets import encryption
-from p2pfs.core.buckets.encryption import SSE_KMS, Metadata, Settings
-from p2pfs.core.buckets.rows import BucketInfo, Object
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.crypt import part_binding
-from p2pfs.crypt.encrypted_content import runs_of
-from p2pfs.crypt.segments import KEY_BYTES
+from p2pfs.buckets import encryption
+from p2pfs.buckets.encryption import SSE_KMS, Metadata, Settings
+from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.buckets.rows import BucketInfo, Object
+from p2pfs.formats.crypt import part_binding
+from p2pfs.formats.crypt.encrypted_content import runs_of
+from p2pfs.formats.crypt.segments import KEY_BYTES
 from p2pfs.gateway.buckets import sse_c
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.sse_c import CustomerKey
@@ -41,7 +41,7 @@ class ManagedKey(NamedTuple):
     is_part: bool = False
     """Whether it encrypts a part, whose key is stored in the row of the upload."""
     binding: str = ""
-    """The binding of the upload whose parts it encrypts (`crypt/part_binding.py`)."""
+    """The binding of the upload whose parts it encrypts (`formats/crypt/part_binding.py`)."""
 
     def new_metadata(self, node: NodeClient) -> dict[str, Any]:
         """Return the encryption metadata without the size. Call it just before the commit: keys may be rotated."""
@@ -212,7 +212,7 @@ def with_binding_of(source: Object, copy: Object) -> Object:
 
 
 # --- default encryption --------------------------------------------------------------------------------
-# Stores a bucket's default encryption, whose fields `core/buckets/encryption.py` lists.
+# Stores a bucket's default encryption, whose fields `buckets/encryption.py` lists.
 
 def set_default(node: NodeClient, backend: Backend, bucket: BucketInfo, setting: dict[str, Any]) -> None:
     """Store a bucket's setting, and return once every gateway follows it. Raises S3Error."""

@@ -13,8 +13,8 @@ import os
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from p2pfs.core.buckets import encryption
-from p2pfs.crypt.segments import KEY_BYTES, hkdf
+from p2pfs.buckets import encryption
+from p2pfs.formats.crypt.segments import KEY_BYTES, hkdf
 from p2pfs.s3_formats.error_codes import S3Error
 
 HEADER_PREFIX = "x-amz-server-side-encryption-customer-"
@@ -32,7 +32,7 @@ class CustomerKey(NamedTuple):
     md5: str
     """The key's MD5 in base64, as the client sent it."""
     binding: str = ""
-    """The binding of the upload whose parts it encrypts (`crypt/part_binding.py`)."""
+    """The binding of the upload whose parts it encrypts (`formats/crypt/part_binding.py`)."""
 
     def headers(self) -> dict[str, str]:
         """Return the SSE-C response headers."""

@@ -16,10 +16,10 @@ from typing import Any
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.auth.principal import ANONYMOUS, Principal
-from p2pfs.core.auth.rights import ROLES
+from p2pfs.access.principal import ANONYMOUS, Principal
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.protocol.rights import ROLES
 
 log = logging.getLogger(__name__)
 

@@ -8,11 +8,11 @@ from functools import partial
 from itertools import chain, islice
 from typing import NamedTuple
 
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.protocol import wire
+from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.streaming import PieceFactory, RangeBody
+from p2pfs.protocol import wire
 
 CACHE_BYTES = 16 * 1024 * 1024
 MAX_CACHED_BLOCK_BYTES = 512 * 1024

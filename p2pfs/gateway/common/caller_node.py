@@ -9,10 +9,10 @@ from typing import Any
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.auth.principal import Principal
-from p2pfs.core.meta.folder_scan import Scan
-from p2pfs.core.meta.ledger import MAX_ORIGIN_CHARS, Origin
+from p2pfs.access.principal import Principal
+from p2pfs.buckets.folder_scan import Scan
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import MAX_ORIGIN_CHARS, Origin
 
 
 class Checks(ABC):

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.auth import sessions
-from p2pfs.core.auth.principal import Principal
-from p2pfs.core.auth.revocations import KEY_LEASE_S, LOGIN_LEASE_S
-from p2pfs.core.auth.sessions import Audience, Claims, Session
+from p2pfs.access import sessions
+from p2pfs.access.principal import Principal
+from p2pfs.access.revocations import KEY_LEASE_S, LOGIN_LEASE_S
+from p2pfs.access.sessions import Audience, Claims, Session
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.siblings import SIBLINGS
 from p2pfs.gateway.common.ttl_cache import TtlCache, now_s

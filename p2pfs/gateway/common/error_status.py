@@ -8,7 +8,7 @@ import re
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.core.auth.principal import ANONYMOUS
+from p2pfs.access.principal import ANONYMOUS
 from p2pfs.gateway.common.authentication import PRINCIPAL
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from p2pfs.core.master_keys import wrapping
-from p2pfs.core.master_keys.registry import MAX_VERSIONS
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.buckets.master_keys import wrapping
+from p2pfs.buckets.master_keys.registry import MAX_VERSIONS
+from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.gateway.common.ttl_cache import TtlCache
 
 CURRENT_TTL_S = 1.0

@@ -9,13 +9,9 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.client import Client
 from p2pfs.client.argument_checks import Ref
-from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.json_records import decode
-from p2pfs.core.meta.ledger import Origin
-from p2pfs.core.status import dashboard_stats
-from p2pfs.core.status.capacity_trend import ClusterUsage
-from p2pfs.core.status.history import Events
-from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.ipld.cid import CID, begins_with_cid
+from p2pfs.formats.json_records import decode
 from p2pfs.gateway.common.master_keys import MasterKeyCache
 from p2pfs.gateway.common.node_api.catalog import CatalogClient
 from p2pfs.gateway.common.node_api.downloads import Downloads
@@ -24,6 +20,10 @@ from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.common.node_api.uploads import Uploads
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.streaming import Read
+from p2pfs.health import dashboard_stats
+from p2pfs.health.capacity_trend import ClusterUsage
+from p2pfs.health.history import Events
+from p2pfs.ledger.rows import Origin
 from p2pfs.net.bulk_tls import BodyThreads
 
 MAX_IDLE = 64
@@ -166,7 +166,7 @@ class DashboardClient:
         self._calls, self._deadline = transport.calls, transport.deadline
 
     def shards(self) -> str:
-        """Return the state of the cluster's shards, one character per shard (see `core/status/dashboard_stats.py`)."""
+        """Return the state of the cluster's shards, one character per shard (see `health/dashboard_stats.py`)."""
         return dashboard_stats.parse_shards(self._calls.request(self._deadline(), "SHARDS", "cluster"))
 
     def traffic(self) -> list[dashboard_stats.TrafficSample]:

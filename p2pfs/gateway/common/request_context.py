@@ -9,12 +9,12 @@ from urllib.parse import unquote_to_bytes
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.auth import rights
-from p2pfs.core.auth.principal import Principal
-from p2pfs.core.auth.rights import Right
+from p2pfs.access.principal import Principal
 from p2pfs.gateway.common.authentication import Authenticator
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.protocol import rights
+from p2pfs.protocol.rights import Right
 
 Guard = Callable[[Request, Principal], CallerNode]
 """Returns a client that does only what a caller may."""

@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from functools import partial
 
 from p2pfs import errors
-from p2pfs.core.ipld import branch, dag
-from p2pfs.core.ipld.cid import CID, DAG_PB
-from p2pfs.core.ipld.directory import DirEntry, quote_name
-from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.ipld import branch, dag
+from p2pfs.formats.ipld.cid import CID, DAG_PB
+from p2pfs.formats.ipld.directory import DirEntry, quote_name
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.block_loader import SmallBlock
 from p2pfs.gateway.common.node_client import NodeClient

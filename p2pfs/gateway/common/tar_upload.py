@@ -15,7 +15,7 @@ from p2pfs import errors
 from p2pfs.client.rpc.request_stream import RequestStream
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.client.upload.send import SMALL_BYTES
-from p2pfs.core.json_records import decode
+from p2pfs.formats.json_records import decode
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import Upload
 

@@ -12,14 +12,14 @@ from collections.abc import Callable, Iterator
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.body import Body, Decoder
 from p2pfs.gateway.http.conditional import Validators, failed_precondition
 from p2pfs.gateway.http.gather import gather
 from p2pfs.gateway.http.threads import compute
-from p2pfs.pacing.sending import Chunks
+from p2pfs.net.pacing.sending import Chunks
+from p2pfs.protocol import wire
 
 DIGEST = re.compile(r"(?:^|[,\s])sha-256=:([0-9A-Za-z+/]{43}=):", re.IGNORECASE)
 """Matches the SHA-256 entry in `Content-Digest` and `Repr-Digest` (RFC 9530)."""

@@ -8,9 +8,9 @@ from functools import cache
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets import lifecycle, object_lock
-from p2pfs.core.buckets.names import split_name
-from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.buckets import lifecycle, object_lock
+from p2pfs.buckets.names import split_name
+from p2pfs.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
 from p2pfs.gateway.common.caller_node import CallerNode

@@ -13,8 +13,8 @@ from typing import TypeVar
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.ipld.directory import DirEntry
+from p2pfs.buckets.names import SCHEME, split_name
+from p2pfs.formats.ipld.directory import DirEntry
 from p2pfs.gateway.common import block_loader, file_names, tar_response
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.error_status import ConditionFailed

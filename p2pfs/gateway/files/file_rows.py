@@ -11,12 +11,12 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets import encryption, object_lock
-from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.buckets.rows import Object
-from p2pfs.core.ipld import branch, dag
-from p2pfs.core.ipld.cid import CID, DAG_PB
-from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.buckets import encryption, object_lock
+from p2pfs.buckets.names import SCHEME, split_name
+from p2pfs.buckets.rows import Object
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.ipld import branch, dag
+from p2pfs.formats.ipld.cid import CID, DAG_PB
 from p2pfs.gateway.buckets.encrypted_content import content_of
 from p2pfs.gateway.common import block_loader, file_names
 from p2pfs.gateway.common.caller_node import CallerNode

@@ -9,11 +9,11 @@ from itertools import islice
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.directory import DirEntry
-from p2pfs.core.ipld.directory_pages import entries_from
-from p2pfs.core.meta.folder_scan import MAX_WORK
+from p2pfs.buckets.folder_scan import MAX_WORK
+from p2pfs.buckets.names import SCHEME
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.directory import DirEntry
+from p2pfs.formats.ipld.directory_pages import entries_from
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, row_sources

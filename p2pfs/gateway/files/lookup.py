@@ -6,12 +6,12 @@ import contextlib
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.folder_scan import Scan
-from p2pfs.core.meta.pins import MAX_NAME_BYTES
+from p2pfs.buckets.folder_scan import Scan
+from p2pfs.buckets.names import SCHEME, split_name
+from p2pfs.buckets.rows import BucketInfo
+from p2pfs.catalog.pins import MAX_NAME_BYTES
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode

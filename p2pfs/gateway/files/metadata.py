@@ -8,8 +8,8 @@ from typing import NamedTuple
 from urllib.parse import urlencode
 
 from p2pfs import errors
-from p2pfs.core.buckets import encryption
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets import encryption
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup

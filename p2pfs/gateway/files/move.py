@@ -12,12 +12,12 @@ from functools import cache, partial
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets import encryption, lifecycle
-from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.core.ipld.directory import check_name
-from p2pfs.core.meta.folder_scan import Scan
-from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.buckets import encryption, lifecycle
+from p2pfs.buckets.folder_scan import Scan
+from p2pfs.buckets.names import SCHEME, split_name
+from p2pfs.buckets.rows import BucketInfo
+from p2pfs.formats.ipld.directory import check_name
+from p2pfs.formats.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.error_status import ConditionFailed

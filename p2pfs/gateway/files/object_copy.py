@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlencode
 
-from p2pfs.core.buckets import encryption
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets import encryption
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.object_upload import ObjectUpload

@@ -11,10 +11,7 @@ from functools import partial
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.rows import OBJECT, BucketInfo, parse_object
-from p2pfs.core.ipld.directory_pages import entries_from
-from p2pfs.core.meta.folder_scan import (
+from p2pfs.buckets.folder_scan import (
     MAX_WORK,
     Entry,
     Scan,
@@ -24,6 +21,9 @@ from p2pfs.core.meta.folder_scan import (
     position_after,
     subfolder_of,
 )
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.rows import OBJECT, BucketInfo, parse_object
+from p2pfs.formats.ipld.directory_pages import entries_from
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.file_rows import FileRow, entry_row, last_segment, object_row, pin_row

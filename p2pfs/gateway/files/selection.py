@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME
+from p2pfs.buckets.names import SCHEME
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, row_sources
 from p2pfs.gateway.files.file_rows import BY_CID, FileRow, is_folder, name_in

@@ -9,10 +9,10 @@ from typing import NamedTuple
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.rows import Object
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.directory import check_name
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.rows import Object
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.directory import check_name
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.caller_node import CallerNode
@@ -23,7 +23,7 @@ from p2pfs.gateway.common.tar_upload import entry_segments, file_chunks, read_ta
 from p2pfs.gateway.common.upload_body import Upload, check_plain_body, expected_sha256
 from p2pfs.gateway.files import lookup
 from p2pfs.gateway.files.file_rows import BY_CID, UNKNOWN_TYPES, is_folder, name_in, pin_name
-from p2pfs.pacing.sending import Chunks
+from p2pfs.net.pacing.sending import Chunks
 from p2pfs.s3_formats.checks import check_key
 from p2pfs.s3_formats.header_text import check_value
 

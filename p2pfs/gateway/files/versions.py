@@ -7,10 +7,10 @@ from itertools import islice, takewhile
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import split_name
-from p2pfs.core.buckets.rows import Object
-from p2pfs.core.buckets.transactions import ALL_VERSIONS
-from p2pfs.core.ipld.cid import CID
+from p2pfs.buckets.names import split_name
+from p2pfs.buckets.rows import Object
+from p2pfs.buckets.transactions import ALL_VERSIONS
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, selection

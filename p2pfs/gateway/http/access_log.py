@@ -25,8 +25,9 @@ from urllib.parse import unquote
 from wsgiref.types import WSGIEnvironment
 
 from p2pfs import green
-from p2pfs.core.auth import sessions, share_links, tokens
-from p2pfs.core.auth.principal import Principal
+from p2pfs.access import sessions, tokens
+from p2pfs.access.principal import Principal
+from p2pfs.shares import share_links
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from wsgiref.types import WSGIEnvironment
 
 from p2pfs.gateway.http import memory_turns
 from p2pfs.gateway.http.threads import SPOOL
-from p2pfs.pacing.spool import Backlog
+from p2pfs.net.pacing.spool import Backlog
 
 SMALL_BYTES = 16 * 1024
 """A body up to this size is not worth a backlog."""

@@ -13,8 +13,8 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from p2pfs.net.bulk_tls import Transport, fastest_transport
 from p2pfs.net.framed_socket import RECORD_BYTES
-from p2pfs.pacing.hold_timeout import CHECK_S, coalesced
-from p2pfs.pacing.receiving import WAKE_BYTES, Inflow
+from p2pfs.net.pacing.hold_timeout import CHECK_S, coalesced
+from p2pfs.net.pacing.receiving import WAKE_BYTES, Inflow
 
 HEAD_S = 20.0
 """The timeout for receiving the whole request head."""

@@ -6,7 +6,7 @@ import contextlib
 import mmap
 from collections.abc import Iterator
 
-from p2pfs.core.protocol.wire import MAX_BLOCK
+from p2pfs.protocol.wire import MAX_BLOCK
 
 LARGE_BUFFERS = 12
 SMALL_BYTES = 64 * 1024

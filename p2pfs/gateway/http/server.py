@@ -27,8 +27,7 @@ from wsgiref.types import WSGIEnvironment
 from werkzeug.http import http_date
 
 from p2pfs import errors, green
-from p2pfs.core.auth import share_links
-from p2pfs.core.fair_share import FairShare
+from p2pfs.base.fair_share import FairShare
 from p2pfs.gateway.http import memory_turns, metrics
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.body import Body
@@ -38,11 +37,12 @@ from p2pfs.gateway.http.proxies import TLS_VERSION, Proxies
 from p2pfs.gateway.http.streaming import RangeBody, send
 from p2pfs.gateway.http.threads import SPOOL
 from p2pfs.net.connection_limits import host_key
+from p2pfs.net.pacing import sending
+from p2pfs.net.pacing.hold_timeout import HoldTimeout
+from p2pfs.net.pacing.sending import PacedSender
+from p2pfs.net.pacing.spool import Backlog
 from p2pfs.net.socket_sink import SocketSink, limit_unsent
-from p2pfs.pacing import sending
-from p2pfs.pacing.hold_timeout import HoldTimeout
-from p2pfs.pacing.sending import PacedSender
-from p2pfs.pacing.spool import Backlog
+from p2pfs.shares import share_links
 
 log = logging.getLogger(__name__)
 

@@ -17,9 +17,9 @@ from p2pfs.gateway.http.threads import SPOOL, compute
 from p2pfs.net.bulk_tls import python_transport
 from p2pfs.net.client_connection import ResponseStream
 from p2pfs.net.framed_socket import RECORD_BYTES
+from p2pfs.net.pacing import sending
+from p2pfs.net.pacing.sending import Chunks, Content, PacedSender
 from p2pfs.net.socket_sink import SocketSink
-from p2pfs.pacing import sending
-from p2pfs.pacing.sending import Chunks, Content, PacedSender
 
 MAX_GENERATING = 32
 """The number of pieces that are generated at once. Each may be as large as a block."""

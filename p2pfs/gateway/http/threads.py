@@ -10,7 +10,7 @@ from typing import ParamSpec, TypeVar
 from p2pfs import green
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.framed_socket import THREAD_BYTES
-from p2pfs.pacing.spool import Spool, SpoolLimits
+from p2pfs.net.pacing.spool import Spool, SpoolLimits
 
 THREADS = min(16, max(4, os.cpu_count() or 1))
 P = ParamSpec("P")

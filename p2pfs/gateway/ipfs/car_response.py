@@ -16,11 +16,11 @@ from typing import NamedTuple
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.core.ipld import branch, car, dag
-from p2pfs.core.ipld.branch import BlockLoader
-from p2pfs.core.ipld.cid import CID, DAG_PB
-from p2pfs.core.ipld.dag import WalkedBlock
-from p2pfs.core.ipld.multihash import Multihash
+from p2pfs.formats.ipld import branch, car, dag
+from p2pfs.formats.ipld.branch import BlockLoader
+from p2pfs.formats.ipld.cid import CID, DAG_PB
+from p2pfs.formats.ipld.dag import WalkedBlock
+from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.block_loader import SmallBlock
 from p2pfs.gateway.common.node_client import NodeClient

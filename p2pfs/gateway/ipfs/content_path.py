@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.common.file_names import escaped
 
 

@@ -9,9 +9,8 @@ from typing import NamedTuple
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, DOCUMENT_CODECS, JSON
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, DOCUMENT_CODECS, JSON
 from p2pfs.gateway.common import block_loader, file_names, file_response, html_template, tar_response
 from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.file_names import escaped
@@ -25,6 +24,7 @@ from p2pfs.gateway.http.streaming import CompositeBody
 from p2pfs.gateway.ipfs import car_response, content_path, headers, html_pages
 from p2pfs.gateway.ipfs.content_path import ContentPath
 from p2pfs.gateway.ipfs.headers import MEDIA_TYPES, RequestedFormat, negotiate
+from p2pfs.protocol.rights import Right
 
 INDEX = "index.html"
 _CODEC_FORMATS = {JSON: "json", CBOR: "cbor", DAG_JSON: "dag-json", DAG_CBOR: "dag-cbor"}

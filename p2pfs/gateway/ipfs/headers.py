@@ -10,7 +10,7 @@ from werkzeug.http import parse_accept_header, parse_options_header
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.common import file_names
 from p2pfs.gateway.common.html_template import MAX_ACCEPT_CHARS
 from p2pfs.gateway.ipfs.content_path import ContentPath

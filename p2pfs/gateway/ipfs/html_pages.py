@@ -13,10 +13,10 @@ from urllib.parse import quote
 
 from p2pfs import errors
 from p2pfs.client.answers import Entry
-from p2pfs.core.ipld import dag, dag_cbor_json
-from p2pfs.core.ipld.branch import BlockLoader, fetch
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import matches
+from p2pfs.formats.ipld import dag, dag_cbor_json
+from p2pfs.formats.ipld.branch import BlockLoader, fetch
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import matches
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.file_names import display_name, escaped
 from p2pfs.gateway.common.html_template import STYLE, page, size_text

@@ -8,8 +8,8 @@ from urllib.parse import quote
 from werkzeug.http import http_date
 
 from p2pfs import errors
-from p2pfs.core.buckets import lifecycle
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets import lifecycle
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.object_headers import marker_headers
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.s3_formats.checksums import ALGORITHMS

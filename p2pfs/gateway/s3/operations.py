@@ -11,8 +11,7 @@ import functools
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from p2pfs.core.auth.principal import NO_RIGHTS
-from p2pfs.core.auth.rights import Right
+from p2pfs.access.principal import NO_RIGHTS
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, S3Address
 from p2pfs.gateway.s3.handlers import (
@@ -29,8 +28,10 @@ from p2pfs.gateway.s3.handlers import (
     put_object,
 )
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE
+from p2pfs.gateway.s3.handlers.object_attributes import attributes
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, TYPE
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.website_config import REDIRECT_LOCATION
@@ -189,7 +190,7 @@ OPERATIONS = (
     Operation("Preflight", "OPTIONS", OBJECT, "", NO_RIGHTS, "", cors.preflight),
 
     Operation("GetObjectAttributes", "GET", OBJECT, "attributes", READ, "GetObjectAttributes",
-              get_object.attributes,
+              attributes,
               (*_VERSION, *_CUSTOMER_KEY, *_amz("object-attributes max-parts part-number-marker"))),
     Operation("GetObjectAcl", "GET", OBJECT, "acl", READ, "GetObjectAcl", access_control.acl, _VERSION),
     Operation("PutObjectAcl", "PUT", OBJECT, "acl", STORE, "PutObjectAcl", access_control.acl,

@@ -15,10 +15,10 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 from typing import Generic, NamedTuple, Protocol, TypeVar
 
-from p2pfs.core.buckets.rows import Object
-from p2pfs.core.meta.folder_scan import position_after, subfolder_of, walk
-from p2pfs.core.meta.ledger import prefix_end
+from p2pfs.buckets.folder_scan import position_after, subfolder_of, walk
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Listed
+from p2pfs.ledger.rows import prefix_end
 from p2pfs.s3_formats.error_codes import S3Error
 
 MAX_ENTRIES = 1000

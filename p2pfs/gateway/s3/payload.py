@@ -17,7 +17,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple, Protocol
 
-from p2pfs.core.checksums import Hash
+from p2pfs.formats.checksums import Hash
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD, SigningKey
 from p2pfs.s3_formats.checksums import ALGORITHMS, Algorithm, requested_algorithm
 from p2pfs.s3_formats.error_codes import S3Error

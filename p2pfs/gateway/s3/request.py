@@ -10,8 +10,7 @@ from wsgiref.types import WSGIEnvironment
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.auth.principal import ANONYMOUS, Principal
-from p2pfs.core.meta.ledger import MAX_ORIGIN_CHARS, Origin
+from p2pfs.access.principal import ANONYMOUS, Principal
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.credentials import Credentials, SessionExpired, Signer, UnknownKey
 from p2pfs.gateway.common.node_client import NodeClient
@@ -23,6 +22,7 @@ from p2pfs.gateway.s3.addressing import S3Address, parse_address
 from p2pfs.gateway.s3.form_parser import Form
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.signing import SignatureClaim, SigningKey, parse_signature
+from p2pfs.ledger.rows import MAX_ORIGIN_CHARS, Origin
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.xml_documents import MAX_BYTES
 

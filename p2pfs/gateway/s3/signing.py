@@ -19,7 +19,7 @@ from email.utils import parsedate_to_datetime
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
-from p2pfs.core.ipld.sha256 import sha256
+from p2pfs.formats.ipld.sha256 import sha256
 from p2pfs.s3_formats.error_codes import S3Error
 
 MAX_SKEW_S = 15 * 60

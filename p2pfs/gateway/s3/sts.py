@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
 from p2pfs import errors
-from p2pfs.core.auth.key_format import ACCESS_KEY
-from p2pfs.core.auth.principal import Principal
-from p2pfs.core.auth.sessions import Session
+from p2pfs.access.key_format import ACCESS_KEY
+from p2pfs.access.principal import Principal
+from p2pfs.access.sessions import Session
 from p2pfs.gateway.common.credentials import SessionExpired, Signer, UnknownKey
 from p2pfs.gateway.http.gather import gather
 from p2pfs.gateway.oidc.federation import Federation

@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors, green
-from p2pfs.core.buckets.names import split_name
-from p2pfs.core.ipld import branch, dag
-from p2pfs.core.ipld.cid import CID, DAG_PB
+from p2pfs.buckets.names import split_name
+from p2pfs.formats.ipld import branch, dag
+from p2pfs.formats.ipld.cid import CID, DAG_PB
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import download, row_sources

@@ -1,4 +1,4 @@
-"""Handles /share/SECRET[/path], for browsers and for `p2pfs-cli get LINK` (`core/protocol/share_transfer.py`).
+"""Handles /share/SECRET[/path], for browsers and for `p2pfs-cli get LINK` (`shares/share_transfer.py`).
 
 The link is the only credential: cookies and tokens are not read.
 """
@@ -15,10 +15,7 @@ from itertools import chain
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.core.auth import share_links
-from p2pfs.core.auth.principal import LINK_HOLDER
-from p2pfs.core.protocol import share_transfer
-from p2pfs.core.protocol.share_transfer import DIGEST_BYTES, PIECE_BYTES, Entry, Head
+from p2pfs.access.principal import LINK_HOLDER
 from p2pfs.gateway.common import html_template
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.error_status import ConditionFailed, error_response
@@ -34,6 +31,8 @@ from p2pfs.gateway.http.threads import compute
 from p2pfs.gateway.share import folders, pages, zip_download
 from p2pfs.gateway.share.folders import page_of_rows
 from p2pfs.gateway.share.link_lookup import Opened, open_link
+from p2pfs.shares import share_links, share_transfer
+from p2pfs.shares.share_transfer import DIGEST_BYTES, PIECE_BYTES, Entry, Head
 
 log = logging.getLogger(__name__)
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.core.buckets.rows import parse_object
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol import wire
+from p2pfs.buckets.rows import parse_object
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.file_rows import FileRow, entry_row, name_in, object_row
+from p2pfs.protocol import wire
 
 
 class Opened(NamedTuple):

@@ -15,11 +15,11 @@ from urllib.parse import urlencode
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.core.auth.principal import Principal
-from p2pfs.core.auth.rights import Right
+from p2pfs.access.principal import Principal
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.oidc.federation import Federation
 from p2pfs.gateway.oidc.provider import ProviderClient
+from p2pfs.protocol.rights import Right
 
 FOLDER = Path(__file__).parent / "pages"
 CONTENT_TYPES = {

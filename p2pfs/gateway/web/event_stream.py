@@ -13,11 +13,11 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors, green
 from p2pfs.client.parity_text import parity_text, stripes_text
-from p2pfs.core.json_records import encode
-from p2pfs.core.status.dashboard_stats import STEP_S, traffic_to_json
-from p2pfs.core.status.digest import digest
+from p2pfs.formats.json_records import encode
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.health.dashboard_stats import STEP_S, traffic_to_json
+from p2pfs.health.digest import digest
 
 log = logging.getLogger(__name__)
 

@@ -7,10 +7,10 @@ import re
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right
 from p2pfs.gateway.common.authentication import is_from_this_machine
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.siblings import SIBLINGS
+from p2pfs.protocol.rights import Right
 
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 _BUCKET_SERIES = re.compile(r"^p2pfs_bucket_.*\n", re.MULTILINE)

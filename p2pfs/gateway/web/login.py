@@ -15,8 +15,8 @@ from typing import NamedTuple
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
-from p2pfs.core.auth.key_format import ACCESS_KEY
-from p2pfs.core.auth.principal import Principal
+from p2pfs.access.key_format import ACCESS_KEY
+from p2pfs.access.principal import Principal
 from p2pfs.gateway.common.authentication import PRINCIPAL, check_origin, cookie_name, is_embedded, session_token
 from p2pfs.gateway.common.credentials import UnknownKey
 from p2pfs.gateway.common.error_status import error_response

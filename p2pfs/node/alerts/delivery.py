@@ -11,11 +11,12 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from p2pfs import errors, green, linux
+from p2pfs import errors, green
+from p2pfs.base import linux
 from p2pfs.config import Config
 from p2pfs.config.webhooks import by_unique_name
-from p2pfs.core.disk_report import printable_text
-from p2pfs.core.status.alerts import Alert
+from p2pfs.disks.disk_report import printable_text
+from p2pfs.health.alerts import Alert
 
 if TYPE_CHECKING:
     from p2pfs.net.webhook_client import WebhookClient

@@ -13,13 +13,13 @@ from functools import partial
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.protocol import wire
-from p2pfs.core.status.alerts import Alert, Condition, Notice, Schedule, TargetState, senders, to_wire
-from p2pfs.core.status.digest import digest
+from p2pfs.health.alerts import Alert, Condition, Notice, Schedule, TargetState, senders, to_wire
+from p2pfs.health.digest import digest
 from p2pfs.node.alerts.delivery import COMMAND, Targets
 from p2pfs.node.services import Services
 from p2pfs.node.status.report import status_report
-from p2pfs.node.worker import Worker
+from p2pfs.protocol import wire
+from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
 

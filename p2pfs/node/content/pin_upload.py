@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.ipld.balanced import DagLink
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.stripes.survival import Survival, weakest
+from p2pfs.catalog.pins import Pin
+from p2pfs.content.ingest import Ingest
+from p2pfs.content.stripes.rules.survival import Survival, weakest
+from p2pfs.content.upload import Upload
+from p2pfs.formats.ipld.balanced import DagLink
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.node.upload import Upload
+from p2pfs.protocol.rights import Right
 
 MAX_CLOCK_SKEW_S = 60
 

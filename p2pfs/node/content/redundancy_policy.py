@@ -10,11 +10,11 @@ from collections.abc import Collection
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import DEFAULT_PARITY, bucket_row_key, parity_row_key
-from p2pfs.core.meta.ledger import EXISTS, RowKey, Txn, value_of
-from p2pfs.core.protocol import wire
-from p2pfs.core.redundancy import Redundancy, codes_for
+from p2pfs.buckets.rows import DEFAULT_PARITY, bucket_row_key, parity_row_key
+from p2pfs.formats.redundancy import Redundancy, codes_for
+from p2pfs.ledger.rows import EXISTS, RowKey, Txn, value_of
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
 
 NO_PARITY = "off"
 

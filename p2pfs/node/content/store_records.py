@@ -9,18 +9,18 @@ import time
 from collections.abc import Callable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.ipld.balanced import DagLink
-from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.ipld.unixfs import encode_attributes
-from p2pfs.core.meta.pin_notes import PinNotes
-from p2pfs.core.protocol.wire import Line
-from p2pfs.local_tree import ReadFailed, stat_attributes
+from p2pfs.catalog.pin_notes import PinNotes
+from p2pfs.content.ingest import Ingest, PendingDirectory
+from p2pfs.content.intake import BytesSource, Intake, SocketSource
+from p2pfs.content.leaf_ingest import FileIngest, add_descriptor, add_live_descriptor, add_stream
+from p2pfs.content.progress import report_progress
+from p2pfs.formats.ipld.balanced import DagLink
+from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.formats.ipld.unixfs import encode_attributes
+from p2pfs.local.tree_walk import ReadFailed, stat_attributes
 from p2pfs.net.server import Session
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
-from p2pfs.node.transfer.intake import BytesSource, Intake, SocketSource
-from p2pfs.node.transfer.leaf_ingest import FileIngest, add_descriptor, add_live_descriptor, add_stream
-from p2pfs.node.transfer.progress import report_progress
+from p2pfs.protocol.wire import Line
 
 MAX_DEPTH = 512
 NON_ENTRY_RECORDS = ("PART", "LIVE", "META")

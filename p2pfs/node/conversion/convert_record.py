@@ -9,25 +9,25 @@ from itertools import chain, islice
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.conversion import has_replicas, why_not_now
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Multihash, shard_of
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.protection import Protection
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.repair.audit_schedule import SHORT_WALK_S
-from p2pfs.core.status.capacity import usable_bytes
-from p2pfs.core.stripes import stripe_map
-from p2pfs.core.stripes.decisions import assess
-from p2pfs.core.stripes.pieces import MIN_LEAF_BYTES
-from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.protection import Protection
+from p2pfs.content.stripes.converting_ingest import ConvertingIngest
+from p2pfs.content.stripes.find_blocks import BATCH_SIZE
+from p2pfs.content.stripes.rules.decisions import assess
+from p2pfs.content.upload import Upload
+from p2pfs.conversion.rules import has_replicas, why_not_now
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Multihash, shard_of
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes import stripe_map
+from p2pfs.formats.stripes.pieces import MIN_LEAF_BYTES
+from p2pfs.formats.stripes.stripe import Stripe
+from p2pfs.health.capacity import usable_bytes
 from p2pfs.node.content.redundancy_policy import require_capacity
 from p2pfs.node.services import Services
 from p2pfs.node.status.capacity import coded_layout, node_spaces
 from p2pfs.node.status.health import all_reports
-from p2pfs.node.stripes.converting_ingest import ConvertingIngest
-from p2pfs.node.stripes.find_blocks import BATCH_SIZE
-from p2pfs.node.upload import Upload
+from p2pfs.repair.audit.audit_schedule import SHORT_WALK_S
 
 _UNREADABLE = errors.NotFound, errors.Unavailable, errors.Corrupt
 

@@ -13,20 +13,20 @@ from collections.abc import Iterator
 from operator import methodcaller
 
 from p2pfs import errors, green
-from p2pfs.core.buckets.rows import OBJECT, VERSION
-from p2pfs.core.conversion import why_not_now
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.ledger import MAX_SEQ
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.protection import Protection
-from p2pfs.core.redundancy import Coding
-from p2pfs.core.repair.rate_limit import pause_after
-from p2pfs.core.stripes import stripe_map
-from p2pfs.core.stripes.survival import survival_of
-from p2pfs.node.meta.gc_roots import ORIGIN
-from p2pfs.node.meta.pending_records import PAGE, Record
+from p2pfs.base.rate_limit import pause_after
+from p2pfs.buckets.rows import OBJECT, VERSION
+from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.protection import Protection
+from p2pfs.content.stripes.find_blocks import find_incomplete
+from p2pfs.content.stripes.rules.survival import survival_of
+from p2pfs.conversion.pending_records import PAGE, Record
+from p2pfs.conversion.rules import why_not_now
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.redundancy import Coding
+from p2pfs.formats.stripes import stripe_map
+from p2pfs.ledger.rows import MAX_SEQ
 from p2pfs.node.services import Services
-from p2pfs.node.stripes.find_blocks import find_incomplete
+from p2pfs.repair.gc_roots import ORIGIN
 
 log = logging.getLogger(__name__)
 

@@ -7,28 +7,28 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.buckets.rows import OBJECT, VERSION
-from p2pfs.core.conversion import Backlog
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.meta.ledger import MIN_VERSION, RowKey, prefix_end
-from p2pfs.core.meta.pins import Key, Pin
-from p2pfs.core.protection import Protection
-from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.core.status.capacity import usable_bytes
-from p2pfs.core.stripes import stripe_map
-from p2pfs.core.stripes.allowance import is_wasteful
-from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES, MIN_LEAF_BYTES
-from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.node.meta import pin_versions
-from p2pfs.node.meta.ledger_bulk import retry, row_pages
-from p2pfs.node.meta.pending_records import PAGE, Record
+from p2pfs.buckets.names import SCHEME, split_name
+from p2pfs.buckets.rows import OBJECT, VERSION
+from p2pfs.catalog import pin_versions
+from p2pfs.catalog.pins import Key, Pin
+from p2pfs.catalog.protection import Protection
+from p2pfs.content.stripes.rules.allowance import is_wasteful
+from p2pfs.conversion.pending_records import PAGE, Record
+from p2pfs.conversion.rules import Backlog
+from p2pfs.disks.buffers import SMALL
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.multihash import Multihash
+from p2pfs.formats.redundancy import Coding, Redundancy
+from p2pfs.formats.stripes import stripe_map
+from p2pfs.formats.stripes.pieces import MIN_CONTENT_BYTES, MIN_LEAF_BYTES
+from p2pfs.formats.stripes.stripe import Stripe
+from p2pfs.health.capacity import usable_bytes
+from p2pfs.ledger.bulk import retry, row_pages
+from p2pfs.ledger.rows import MIN_VERSION, RowKey, prefix_end
 from p2pfs.node.pins.resolve_ref import Resolver
 from p2pfs.node.services import Services
 from p2pfs.node.status.capacity import node_spaces, replica_layout
 from p2pfs.node.status.health import all_reports, query_health
-from p2pfs.node.transfer.buffers import SMALL
 from p2pfs.units import format_size
 
 

@@ -13,15 +13,15 @@ import logging
 import time
 
 from p2pfs import errors, green
-from p2pfs.core.conversion import Backlog
-from p2pfs.core.disk_report import printable_text
-from p2pfs.core.repair.rate_limit import pause_after
+from p2pfs.base.rate_limit import pause_after
+from p2pfs.conversion.pending_records import Record
+from p2pfs.conversion.rules import Backlog
+from p2pfs.disks.disk_report import printable_text
 from p2pfs.node.conversion.convert_record import ConversionBudget, convert_content
 from p2pfs.node.conversion.map_renewal import renew_maps
-from p2pfs.node.meta.pending_records import Record
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import query_health
-from p2pfs.node.worker import Worker
+from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
 

@@ -9,20 +9,20 @@ from types import MappingProxyType
 from typing import Annotated, Any
 
 from p2pfs import errors
-from p2pfs.core import ledger_merge
-from p2pfs.core.auth import tokens
-from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.core.buckets.encryption import is_managed
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.json_records import matches
-from p2pfs.core.meta.pins import check_name
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.status.duplicate_members import describe
-from p2pfs.core.swim.member import Member
+from p2pfs.access import tokens
+from p2pfs.backup import ledger_merge
+from p2pfs.buckets.encryption import is_managed
+from p2pfs.buckets.names import SCHEME
+from p2pfs.catalog.pins import check_name
+from p2pfs.cluster.swim.member import Member
+from p2pfs.formats.json_records import matches
+from p2pfs.health.duplicate_members import describe
 from p2pfs.net.server import Session
 from p2pfs.node.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import ROLES, Right
+from p2pfs.protocol.wire import Line
 
 Handler = Callable[[Services, Session, Line], None]
 

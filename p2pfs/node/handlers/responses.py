@@ -13,15 +13,15 @@ from typing import Any
 from xxhash import xxh3_64_intdigest
 
 from p2pfs import errors, green
-from p2pfs.core.protocol import wire
-from p2pfs.crypt.encrypted_content import Decryption, EncryptedContent
+from p2pfs.content.progress import Work, report_progress
+from p2pfs.content.reading.read_ahead import ReadAhead
+from p2pfs.formats.crypt.encrypted_content import Decryption, EncryptedContent
+from p2pfs.net.pacing.sending import Chunks, Content, PacedSender
 from p2pfs.net.server import Session
 from p2pfs.net.socket_sink import SocketSink
-from p2pfs.node.reading.read_ahead import ReadAhead
-from p2pfs.node.repair.audit_report import AuditRequest
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.progress import Work, report_progress
-from p2pfs.pacing.sending import Chunks, Content, PacedSender
+from p2pfs.protocol import wire
+from p2pfs.repair.audit.audit_report import AuditRequest
 
 AUDIT_POLL_S = 0.2
 FLUSH_INTERVAL_S = 0.5

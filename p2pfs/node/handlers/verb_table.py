@@ -1,12 +1,10 @@
-"""Maps each wire verb to its handler. The server checks the rights listed in `core.protocol.verbs.VERBS`."""
+"""Maps each wire verb to its handler. The server checks the rights listed in `protocol.verbs.VERBS`."""
 
 from __future__ import annotations
 
 import functools
 from collections.abc import Callable
 
-from p2pfs.core.protocol.verbs import VERBS
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.access import access_keys, client_certificates, http_tokens, join, master_keys, share_links
 from p2pfs.node.handlers.admin import (
@@ -35,6 +33,8 @@ from p2pfs.node.handlers.peers import blocks, catalog, membership, raft
 from p2pfs.node.handlers.pins import browse, edit_pins, folder, list_pins, remove_and_restore
 from p2pfs.node.handlers.requests import Handler, naming_ref
 from p2pfs.node.services import Services
+from p2pfs.protocol.verbs import VERBS
+from p2pfs.protocol.wire import Line
 
 HANDLERS: dict[str, Handler] = {
     "HELLO": membership.hello,

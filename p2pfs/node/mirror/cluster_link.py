@@ -8,14 +8,14 @@ import ssl
 from collections.abc import Iterable, Iterator, Mapping
 
 from p2pfs import errors, green
-from p2pfs.core.features import explain_unknown_verb
-from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
-from p2pfs.core.mirror.messages import MAX_LOOKUPS, Page
-from p2pfs.core.protocol import wire
+from p2pfs.cluster.features import explain_unknown_verb
+from p2pfs.ledger.rows import MIN_VERSION, Row, RowKey
+from p2pfs.mirror.messages import MAX_LOOKUPS, Page
 from p2pfs.net import pem, tls
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import Connection, connect, split_address
 from p2pfs.node.mirror.copy import batched
+from p2pfs.protocol import wire
 
 CONNECTIONS = 8
 """Each streams many blocks for one request, and so has a TCP window of several MiB in flight."""

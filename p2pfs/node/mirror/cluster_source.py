@@ -9,31 +9,31 @@ from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter
 
 from p2pfs import errors
-from p2pfs.core.auth.key_format import KEY_KINDS
-from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.balanced import Block
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import code_of, digest_of, matches
-from p2pfs.core.ledger_merge import PIN, content_cid
-from p2pfs.core.master_keys.registry import ESCROW_KINDS, with_wrapped_keys
-from p2pfs.core.master_keys.wrapping import FINGERPRINT
-from p2pfs.core.meta.ledger import Row, RowKey, value_of
-from p2pfs.core.mirror import history
-from p2pfs.core.mirror.messages import FRAME, MAX_PULLED, PAGE_ROWS, Coverage
-from p2pfs.core.mirror.records import PIN_GROUPS, distinct
-from p2pfs.core.mirror.source_rows import LEDGER_KINDS, checked, is_same
-from p2pfs.core.protocol import block_batch, wire
-from p2pfs.core.redundancy import Redundancy, redundancy_fields
+from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.backup.ledger_merge import PIN, content_cid
+from p2pfs.buckets.master_keys.registry import ESCROW_KINDS, with_wrapped_keys
+from p2pfs.buckets.master_keys.wrapping import FINGERPRINT
+from p2pfs.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.content.stripes.find_blocks import find_blocks, find_incomplete
+from p2pfs.content.upload import Upload
+from p2pfs.disks.blocks.io_jobs import LeafData
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.balanced import Block
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import code_of, digest_of, matches
+from p2pfs.formats.redundancy import Redundancy, redundancy_fields
+from p2pfs.ledger.rows import Row, RowKey, value_of
+from p2pfs.mirror import history
+from p2pfs.mirror.messages import FRAME, MAX_PULLED, PAGE_ROWS, Coverage
+from p2pfs.mirror.records import PIN_GROUPS, distinct
+from p2pfs.mirror.source_rows import LEDGER_KINDS, checked, is_same
 from p2pfs.net.client_connection import ResponseStream
 from p2pfs.node.content.redundancy_policy import bucket_policies
 from p2pfs.node.mirror.cluster_link import CONNECTIONS, ClusterLink
 from p2pfs.node.mirror.copy import BATCH_ROWS, MAX_BUCKETS, Copy, batched
 from p2pfs.node.mirror.feed import without_plain_secret
 from p2pfs.node.mirror.source import Depth, Period, capacity_bytes, for_each, too_large
-from p2pfs.node.stripes.find_blocks import find_blocks, find_incomplete
-from p2pfs.node.upload import Upload
-from p2pfs.store.blocks.io_jobs import LeafData
+from p2pfs.protocol import block_batch, wire
 
 UNIT_BYTES = 64 << 20
 """Small contents are copied together up to this size."""

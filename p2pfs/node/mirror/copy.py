@@ -10,19 +10,19 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from p2pfs import errors, green
-from p2pfs.core.buckets.lifecycle import Rule, active_rules
-from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, bucket_row_key, dump_value
-from p2pfs.core.disk_report import printable_text
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn, value_of, weight
-from p2pfs.core.mirror import history
-from p2pfs.core.mirror.mass_deletion import content_epoch, expires_early, keeps_content, newly_due, windows_after_round
-from p2pfs.core.mirror.records import EVERYWHERE, MAX_GAPS, PROMOTED, Checkpoint, Failure, dump_record
-from p2pfs.core.mirror.source_rows import source_fields, standby_settings
-from p2pfs.core.repair.rate_limit import RateLimit
+from p2pfs.base.rate_limit import RateLimit
+from p2pfs.buckets.lifecycle import Rule, active_rules
+from p2pfs.buckets.read_only import MIRROR_ORIGIN, claim_key
+from p2pfs.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.disks.disk_report import printable_text
+from p2pfs.ledger.rows import ABSENT, EXISTS, Row, RowKey, Txn, value_of, weight
+from p2pfs.ledger.storage.reader import LedgerReader
+from p2pfs.mirror import history
+from p2pfs.mirror.mass_deletion import content_epoch, expires_early, keeps_content, newly_due, windows_after_round
+from p2pfs.mirror.records import EVERYWHERE, MAX_GAPS, PROMOTED, Checkpoint, Failure, dump_record
+from p2pfs.mirror.source_rows import source_fields, standby_settings
 from p2pfs.node.mirror.view import MirrorView
 from p2pfs.node.services import Services
-from p2pfs.store.meta.ledger_reader import LedgerReader
 
 log = logging.getLogger(__name__)
 

@@ -13,26 +13,26 @@ from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
 from typing import Any
 
-from p2pfs.core.auth.key_format import KEY, KEY_KINDS
-from p2pfs.core.auth.revocations import access_key_id
-from p2pfs.core.buckets import object_lock
-from p2pfs.core.buckets.lifecycle import Rule, active_rules, due_versions, is_filtered, removes_noncurrent
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, dump_value, object_of
-from p2pfs.core.disk_report import printable_text
-from p2pfs.core.ledger_merge import PIN
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.mirror import history
-from p2pfs.core.mirror.history import Span
-from p2pfs.core.mirror.records import PIN_GROUPS
-from p2pfs.core.mirror.reports import MirrorEntry
-from p2pfs.core.mirror.source_rows import MAX_DATE_MS, pin_of, source_fields
+from p2pfs.access.key_format import KEY, KEY_KINDS
+from p2pfs.access.revocations import access_key_id
+from p2pfs.backup.ledger_merge import PIN
+from p2pfs.buckets import object_lock
+from p2pfs.buckets.lifecycle import Rule, active_rules, due_versions, is_filtered, removes_noncurrent
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.rows import BUCKET, VERSION_KINDS, dump_value, object_of
+from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.pins import Pin
+from p2pfs.disks.disk_report import printable_text
+from p2pfs.mirror import history
+from p2pfs.mirror.history import Span
+from p2pfs.mirror.records import PIN_GROUPS
+from p2pfs.mirror.reports import MirrorEntry
+from p2pfs.mirror.source_rows import MAX_DATE_MS, pin_of, source_fields
 from p2pfs.node.mirror.copy import Copy
 from p2pfs.node.mirror.promotion import MAX_MASTER_KEYS
 from p2pfs.node.mirror.report import entry
 from p2pfs.node.mirror.restore import Entries
 from p2pfs.node.mirror.view import as_of_text
-from p2pfs.store.meta.catalog import Catalog
 from p2pfs.units import exact_duration, format_size, format_time
 
 _WITHOUT_EFFECT = frozenset(("at", "tags", "notification_spellings"))

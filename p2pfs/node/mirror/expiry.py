@@ -6,12 +6,12 @@ import itertools
 from collections.abc import Callable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.buckets.read_only import claim_key
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION, VERSION_KINDS, bucket_row_key, parity_row_key
-from p2pfs.core.meta.ledger import MAX_SEQ, Row, RowKey, value_of
-from p2pfs.core.mirror import history
-from p2pfs.core.mirror.history import Span
-from p2pfs.core.mirror.records import EVERYWHERE, RETAINED, Checkpoint
+from p2pfs.buckets.read_only import claim_key
+from p2pfs.buckets.rows import BUCKET, OBJECT, VERSION, VERSION_KINDS, bucket_row_key, parity_row_key
+from p2pfs.ledger.rows import MAX_SEQ, Row, RowKey, value_of
+from p2pfs.mirror import history
+from p2pfs.mirror.history import Span
+from p2pfs.mirror.records import EVERYWHERE, RETAINED, Checkpoint
 from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched
 from p2pfs.node.mirror.view import as_of_text
 from p2pfs.units import format_size

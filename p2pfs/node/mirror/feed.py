@@ -6,19 +6,19 @@ import itertools
 from collections.abc import Iterable, Sequence
 
 from p2pfs import errors
-from p2pfs.core.auth.key_format import KEY_KINDS
-from p2pfs.core.buckets.rows import dump_value
-from p2pfs.core.ledger_merge import PIN
-from p2pfs.core.master_keys.registry import ESCROW_KINDS
-from p2pfs.core.meta.ledger import MIRROR, Row, RowKey, Txn, value_of, weight
-from p2pfs.core.mirror.messages import PAGE_BYTES, PAGE_ROWS, Coverage, Cursor, Page
-from p2pfs.core.mirror.records import FOLLOWER, PIN_GROUPS, Follower, dump_record, load_record
-from p2pfs.core.mirror.source_rows import LEDGER_KINDS, pin_row
-from p2pfs.core.raft.log import AppliedState
-from p2pfs.node.keys.access_keys import PLAINTEXT_PREFIX
-from p2pfs.node.meta.ledger_bulk import all_rows
+from p2pfs.access.access_keys import PLAINTEXT_PREFIX
+from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.backup.ledger_merge import PIN
+from p2pfs.buckets.master_keys.registry import ESCROW_KINDS
+from p2pfs.buckets.rows import dump_value
+from p2pfs.ledger.bulk import all_rows
+from p2pfs.ledger.raft.log import AppliedState
+from p2pfs.ledger.rows import MIRROR, Row, RowKey, Txn, value_of, weight
+from p2pfs.ledger.storage.reader import PURGED_KEY, LedgerReader
+from p2pfs.mirror.messages import PAGE_BYTES, PAGE_ROWS, Coverage, Cursor, Page
+from p2pfs.mirror.records import FOLLOWER, PIN_GROUPS, Follower, dump_record, load_record
+from p2pfs.mirror.source_rows import LEDGER_KINDS, pin_row
 from p2pfs.node.services import Services
-from p2pfs.store.meta.ledger_reader import PURGED_KEY, LedgerReader
 
 REPORT_STEP_MS = 60_000
 """A mirror's report is recorded once it has advanced this far, which bounds the writes that it causes."""

@@ -6,19 +6,19 @@ import contextlib
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.auth.key_format import KEY_KINDS
-from p2pfs.core.auth.revocations import access_key_id
-from p2pfs.core.buckets.read_only import claim_key
-from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
-from p2pfs.core.disk_report import printable_text
-from p2pfs.core.ledger_merge import NOT_APPLIED, PIN, UNCHANGED
-from p2pfs.core.master_keys.registry import bucket_key_name, with_wrapped_keys
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY, FINGERPRINT
-from p2pfs.core.meta.ledger import MAX_SEQ, Row, value_of
-from p2pfs.core.mirror import history
-from p2pfs.core.mirror.records import FAILED, PIN_GROUPS, RETAINED
-from p2pfs.core.mirror.reports import MirrorEntry
-from p2pfs.core.mirror.source_rows import pin_of, source_fields
+from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.access.revocations import access_key_id
+from p2pfs.backup.ledger_merge import NOT_APPLIED, PIN, UNCHANGED
+from p2pfs.buckets.master_keys.registry import bucket_key_name, with_wrapped_keys
+from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY, FINGERPRINT
+from p2pfs.buckets.read_only import claim_key
+from p2pfs.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.disks.disk_report import printable_text
+from p2pfs.ledger.rows import MAX_SEQ, Row, value_of
+from p2pfs.mirror import history
+from p2pfs.mirror.records import FAILED, PIN_GROUPS, RETAINED
+from p2pfs.mirror.reports import MirrorEntry
+from p2pfs.mirror.source_rows import pin_of, source_fields
 from p2pfs.node.mirror.copy import BATCH_ROWS, Copy, batched
 from p2pfs.node.mirror.report import entry
 from p2pfs.node.mirror.restore import Entries, import_rows
@@ -132,7 +132,7 @@ def _release_buckets(copy: Copy, restorer: Restorer) -> Entries:
     locked = {it.row_key.bucket for it in bound()}
     for row_key in map(bucket_row_key, sorted(copy.buckets)):
         marker = dump_value({"mirror": copy.mirror.name, "epoch": copy.progress.epoch})
-        copy.commit({copy.mirror.promoted_key(row_key.key): marker})  # see store/meta/promoted_buckets.py
+        copy.commit({copy.mirror.promoted_key(row_key.key): marker})  # see mirror/mirrored_buckets.py
         row = copy.lookup([row_key]).get(row_key)
         settings = source_fields(value_of(row)) if row else {}
         if row_key.key in locked:

@@ -7,23 +7,23 @@ import functools
 from collections.abc import Iterator, Mapping
 
 from p2pfs import errors, metrics
-from p2pfs.core import ledger_merge
-from p2pfs.core.auth.key_format import KEY_KINDS
-from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.buckets.rows import BUCKET
-from p2pfs.core.disk_report import printable_text
-from p2pfs.core.ledger_merge import PIN
-from p2pfs.core.meta.ledger import MAX_SEQ, MIRROR, Row, value_of
-from p2pfs.core.mirror import history
-from p2pfs.core.mirror.messages import MAX_ONLY, MAX_ONLY_CHARS, Coverage
-from p2pfs.core.mirror.records import FOLLOWER, RETAINED, Follower, load_record
-from p2pfs.core.mirror.reports import MirroredBy, MirrorEntry, MirrorState
-from p2pfs.core.problems import Advice, Problem
-from p2pfs.node.meta.ledger_bulk import all_rows
+from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.backup import ledger_merge
+from p2pfs.backup.ledger_merge import PIN
+from p2pfs.buckets.names import SCHEME, split_name
+from p2pfs.buckets.rows import BUCKET
+from p2pfs.disks.disk_report import printable_text
+from p2pfs.formats.problems import Advice, Problem
+from p2pfs.ledger.bulk import all_rows
+from p2pfs.ledger.rows import MAX_SEQ, MIRROR, Row, value_of
+from p2pfs.ledger.storage.reader import LedgerReader
+from p2pfs.mirror import history
+from p2pfs.mirror.messages import MAX_ONLY, MAX_ONLY_CHARS, Coverage
+from p2pfs.mirror.records import FOLLOWER, RETAINED, Follower, load_record
+from p2pfs.mirror.reports import MirroredBy, MirrorEntry, MirrorState
 from p2pfs.node.mirror.source import Source
 from p2pfs.node.mirror.view import MirrorView, as_of_text
 from p2pfs.node.services import Services
-from p2pfs.store.meta.ledger_reader import LedgerReader
 
 MAX_LAG_S = 3600.0
 """A copy is a problem once it is this much older than three of its intervals."""

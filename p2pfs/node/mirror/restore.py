@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS, bucket_of, bucket_row_key, dump_value
-from p2pfs.core.ledger_merge import MAX_LOAD_ROWS, PIN, Scope
-from p2pfs.core.meta.ledger import Row, value_of
-from p2pfs.core.mirror.records import PIN_GROUPS
-from p2pfs.core.mirror.reports import MirrorEntry
-from p2pfs.core.mirror.source_rows import pin_of
+from p2pfs.backup.ledger_merge import MAX_LOAD_ROWS, PIN, Scope
+from p2pfs.buckets.rows import BUCKET, VERSION_KINDS, bucket_of, bucket_row_key, dump_value
+from p2pfs.ledger.rows import Row, value_of
+from p2pfs.mirror.records import PIN_GROUPS
+from p2pfs.mirror.reports import MirrorEntry
+from p2pfs.mirror.source_rows import pin_of
 from p2pfs.node.mirror.copy import batched
 from p2pfs.node.mirror.report import entry
 from p2pfs.node.mirror.view import MirrorView

@@ -8,16 +8,16 @@ import re
 from collections.abc import Callable
 
 from p2pfs import errors, green
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.read_only import MIRROR_ORIGIN, claim_key
-from p2pfs.core.buckets.rows import bucket_row_key, dump_value
-from p2pfs.core.ledger_merge import Scope
-from p2pfs.core.meta.ledger import ABSENT, MAX_VALUE_BYTES, MIRROR, Row, RowKey, Txn, value_of
-from p2pfs.core.mirror.messages import Command
-from p2pfs.core.mirror.records import PROGRESS, Mirror, Progress, Requests, dump_record, load_record
-from p2pfs.core.mirror.source_rows import standby_settings
+from p2pfs.backup.ledger_merge import Scope
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.read_only import MIRROR_ORIGIN, claim_key
+from p2pfs.buckets.rows import bucket_row_key, dump_value
+from p2pfs.ledger.bulk import retry
+from p2pfs.ledger.rows import ABSENT, MAX_VALUE_BYTES, MIRROR, Row, RowKey, Txn, value_of
+from p2pfs.mirror.messages import Command
+from p2pfs.mirror.records import PROGRESS, Mirror, Progress, Requests, dump_record, load_record
+from p2pfs.mirror.source_rows import standby_settings
 from p2pfs.net.tls import PeerIdentity
-from p2pfs.node.meta.ledger_bulk import retry
 from p2pfs.node.mirror.cluster_link import ClusterLink
 from p2pfs.node.mirror.cluster_source import ClusterSource
 from p2pfs.node.mirror.copy import Copy

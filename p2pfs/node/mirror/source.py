@@ -7,10 +7,10 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol, TypeVar
 
 from p2pfs import green
-from p2pfs.core.mirror.messages import Coverage
-from p2pfs.core.mirror.source_rows import MAX_SIZE
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.node.members.own_disks import current_members
+from p2pfs.cluster.own_disks import current_members
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.mirror.messages import Coverage
+from p2pfs.mirror.source_rows import MAX_SIZE
 from p2pfs.node.mirror.copy import Copy
 from p2pfs.node.services import Services
 from p2pfs.units import format_size

@@ -10,11 +10,13 @@ from operator import attrgetter, methodcaller
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import BUCKET, VERSION_KINDS
-from p2pfs.core.ledger_merge import PIN
-from p2pfs.core.meta.ledger import MAX_SEQ, MIN_VERSION, MIRROR, MIRRORED, Row, RowKey, prefix_end, value_of
-from p2pfs.core.mirror import history
-from p2pfs.core.mirror.records import (
+from p2pfs.backup.ledger_merge import PIN
+from p2pfs.buckets.rows import BUCKET, VERSION_KINDS
+from p2pfs.ledger.bulk import pages
+from p2pfs.ledger.rows import MAX_SEQ, MIN_VERSION, MIRROR, MIRRORED, Row, RowKey, prefix_end, value_of
+from p2pfs.ledger.storage.reader import LedgerReader, LedgerUsage
+from p2pfs.mirror import history
+from p2pfs.mirror.records import (
     CHECKPOINT,
     EVERYWHERE,
     FAILED,
@@ -29,8 +31,6 @@ from p2pfs.core.mirror.records import (
     Requests,
     load_record,
 )
-from p2pfs.node.meta.ledger_bulk import pages
-from p2pfs.store.meta.ledger_reader import LedgerReader, LedgerUsage
 
 PAGE_ROWS = 100
 """Small, because the 256 groups of pins are read side by side."""

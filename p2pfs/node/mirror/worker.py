@@ -9,18 +9,18 @@ import math
 import time
 
 from p2pfs import errors, green
-from p2pfs.core.disk_report import printable_text
-from p2pfs.core.meta.ledger import MIRROR, Row, RowKey
-from p2pfs.core.mirror.records import REQUESTS, Mirror, Requests, distinct, load_record
-from p2pfs.core.problems import Problem
-from p2pfs.node.meta.ledger_bulk import all_rows
+from p2pfs.disks.disk_report import printable_text
+from p2pfs.formats.problems import Problem
+from p2pfs.ledger.bulk import all_rows
+from p2pfs.ledger.rows import MIRROR, Row, RowKey
+from p2pfs.mirror.records import REQUESTS, Mirror, Requests, distinct, load_record
 from p2pfs.node.mirror import expiry
 from p2pfs.node.mirror.copy import Copy, Superseded
 from p2pfs.node.mirror.report import mirror_problems, tell_source
 from p2pfs.node.mirror.settings import open_source
 from p2pfs.node.mirror.source import Depth, Source
 from p2pfs.node.services import Services
-from p2pfs.node.worker import Worker
+from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
 

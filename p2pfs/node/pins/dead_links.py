@@ -6,15 +6,15 @@ import logging
 from collections.abc import Sequence
 
 from p2pfs import errors
-from p2pfs.core.auth.share_links import CONTENT, KIND, NAMES, PIN, SentLink, folders_of
-from p2pfs.core.meta.ledger import RowKey
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.protocol import wire
+from p2pfs.catalog.pins import Pin
+from p2pfs.cluster.cluster_view import QUERY_TIMEOUT_S, Cluster
+from p2pfs.ledger.rows import RowKey
 from p2pfs.net.client_connection import Connection
-from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S, Cluster
 from p2pfs.node.pins import share_targets
 from p2pfs.node.services import Services
-from p2pfs.store.meta.dead_links import LINKS, LinkIndex, index_links
+from p2pfs.protocol import wire
+from p2pfs.shares.dead_links import LINKS, LinkIndex, index_links
+from p2pfs.shares.share_links import CONTENT, KIND, NAMES, PIN, SentLink, folders_of
 
 log = logging.getLogger(__name__)
 

@@ -8,12 +8,12 @@ from itertools import islice
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import is_utf8
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.meta.version_refs import DatedRef, ShortCid
-from p2pfs.node.meta import pin_versions
-from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.buckets.names import is_utf8
+from p2pfs.catalog import pin_versions
+from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
+from p2pfs.catalog.version_refs import DatedRef, ShortCid
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.node.pins.listing import grace_start_ms
 from p2pfs.node.services import Services
 

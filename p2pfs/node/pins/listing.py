@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.ipld import unixfs, varint
-from p2pfs.core.ipld.cid import DAG_PB
-from p2pfs.core.meta.pins import Pin
-from p2pfs.node.meta import trash
+from p2pfs.catalog.pins import Pin
+from p2pfs.formats.ipld import unixfs, varint
+from p2pfs.formats.ipld.cid import DAG_PB
 from p2pfs.node.services import Services
+from p2pfs.repair import trash
 
 MAX_PINS = 1000
 _DATA = 0x0A

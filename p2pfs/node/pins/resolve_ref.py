@@ -8,19 +8,19 @@ import time
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME, is_bucket_name, split_name, split_version
-from p2pfs.core.buckets.rows import Object, object_of
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.meta.version_refs import ShortCid
-from p2pfs.core.redundancy import Coding
-from p2pfs.node.meta import trash
-from p2pfs.node.meta.replicated_catalog import ReplicatedCatalog
+from p2pfs.buckets.names import SCHEME, is_bucket_name, split_name, split_version
+from p2pfs.buckets.rows import Object, object_of
+from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
+from p2pfs.catalog.version_refs import ShortCid
+from p2pfs.content.fetch_block import Fetcher
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.cid import CID, begins_with_cid
+from p2pfs.formats.redundancy import Coding
+from p2pfs.ledger.rows import Row, RowKey
 from p2pfs.node.pins.find_version import find_version
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.fetch_block import Fetcher
+from p2pfs.repair import trash
 
 
 class ResolvedRef(NamedTuple):

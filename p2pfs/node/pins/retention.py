@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right, denial_reason
-from p2pfs.core.features import Feature, lacking
-from p2pfs.core.meta.pin_notes import PinNotes
-from p2pfs.core.meta.pins import Pin, beyond_newest
-from p2pfs.node.meta import pin_versions
+from p2pfs.catalog import pin_versions
+from p2pfs.catalog.pin_notes import PinNotes
+from p2pfs.catalog.pins import Pin, beyond_newest
+from p2pfs.cluster.features import Feature, lacking
 from p2pfs.node.services import Services
+from p2pfs.protocol.rights import Right, denial_reason
 
 OPTIONS: dict[str, type] = {"keep": int, "expires_s": float, "notes": bool}
 """`keep`: the number of versions of the name to keep, including the new one.

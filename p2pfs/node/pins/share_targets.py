@@ -12,18 +12,18 @@ from collections.abc import Sequence
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.auth.share_links import BUCKET, CONTENT, NAMES, PIN, Target, no_such_file
-from p2pfs.core.buckets.encryption import is_customer
-from p2pfs.core.buckets.names import SCHEME, is_utf8, split_name
-from p2pfs.core.buckets.rows import OBJECT, object_of
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import CID, begins_with_cid
-from p2pfs.core.meta.ledger import RowKey, prefix_end
-from p2pfs.core.meta.pin_notes import PinNotes
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.source.notes import SourceNotes, covers
+from p2pfs.buckets.encryption import is_customer
+from p2pfs.buckets.names import SCHEME, is_utf8, split_name
+from p2pfs.buckets.rows import OBJECT, object_of
+from p2pfs.catalog.pin_notes import PinNotes
+from p2pfs.catalog.pins import Pin
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.cid import CID, begins_with_cid
+from p2pfs.formats.source_notes import SourceNotes, covers
+from p2pfs.ledger.rows import RowKey, prefix_end
 from p2pfs.node.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.node.services import Services
+from p2pfs.shares.share_links import BUCKET, CONTENT, NAMES, PIN, Target, no_such_file
 
 Found = dict[str, Any]
 """A file, a stored directory, or a folder of pins or objects, in the fields of `gateway.share.link_lookup.Opened`."""

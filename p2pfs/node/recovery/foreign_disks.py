@@ -9,20 +9,20 @@ import os
 from collections.abc import Iterator
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
-from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.protocol import wire
-from p2pfs.core.repair.live_block import LiveBlock
+from p2pfs.cluster.peer_client import HAVE_BATCH
+from p2pfs.content.progress import Work, report_progress
+from p2pfs.disks import layout
+from p2pfs.disks.blocks.io_jobs import IngestedLeaf
+from p2pfs.disks.index.live_block import LiveBlock
+from p2pfs.disks.index.live_table import LiveTable
+from p2pfs.disks.set.foreign_disks import ForeignDisks
+from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.net.server import Session
-from p2pfs.node.mark.mark import PAGE, Marker
-from p2pfs.node.members.peer_client import HAVE_BATCH
-from p2pfs.node.repair.live_set import BATCH_BLOCKS, MAX_MEMORY_BYTES
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.progress import Work, report_progress
-from p2pfs.store import layout
-from p2pfs.store.blocks.io_jobs import IngestedLeaf
-from p2pfs.store.blocks.live_table import LiveTable
-from p2pfs.store.disks.foreign_disks import ForeignDisks
+from p2pfs.protocol import wire
+from p2pfs.repair.mark.live_set import BATCH_BLOCKS, MAX_MEMORY_BYTES
+from p2pfs.repair.mark.mark import PAGE, Marker
 
 log = logging.getLogger(__name__)
 

@@ -16,20 +16,20 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets.encryption import is_managed
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.rows import VERSION_KINDS, Object, bucket_row_key, dump_value, object_of
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ledger_merge import Scope
-from p2pfs.core.meta.ledger import MIN_VERSION, MIRRORED, Row, RowKey, Txn, value_of
-from p2pfs.core.problems import OBJECTS_FOLLOW, Advice, Problem
-from p2pfs.crypt import part_binding
-from p2pfs.crypt.encrypted_content import Chunk, EncryptedContent, Stream
-from p2pfs.crypt.segments import HEADER_BYTES, ciphertext_size
-from p2pfs.node.meta.ledger_bulk import scan_rows, submit
+from p2pfs.backup.ledger_merge import Scope
+from p2pfs.buckets.encryption import is_managed
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.rows import VERSION_KINDS, Object, bucket_row_key, dump_value, object_of
+from p2pfs.formats.crypt import part_binding
+from p2pfs.formats.crypt.encrypted_content import Chunk, EncryptedContent, Stream
+from p2pfs.formats.crypt.segments import HEADER_BYTES, ciphertext_size
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.problems import OBJECTS_FOLLOW, Advice, Problem
+from p2pfs.ledger.bulk import scan_rows, submit
+from p2pfs.ledger.rows import MIN_VERSION, MIRRORED, Row, RowKey, Txn, value_of
+from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.node.services import Services
-from p2pfs.node.worker import Worker
-from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
 

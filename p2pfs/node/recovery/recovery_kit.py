@@ -6,16 +6,16 @@ import contextlib
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.backup.recovery_kit import Kit
+from p2pfs.buckets.master_keys.escrow import kit_digest
+from p2pfs.buckets.master_keys.key_text import Key
+from p2pfs.buckets.master_keys.master_key_status import mark_exported
+from p2pfs.buckets.master_keys.recovery_keys import configured_secrets
+from p2pfs.cluster.fallback_secret import load_own_secret
 from p2pfs.config import Config
-from p2pfs.core.master_keys.escrow import kit_digest
-from p2pfs.core.master_keys.key_text import Key
-from p2pfs.core.recovery_kit import Kit
-from p2pfs.node.keys.master_key_status import mark_exported
-from p2pfs.node.keys.recovery_keys import configured_secrets
-from p2pfs.node.members.fallback_secret import load_own_secret
+from p2pfs.disks.datadir import disk_error
+from p2pfs.metadata_copy.settings_file import settings_of
 from p2pfs.node.services import Services
-from p2pfs.store.datadir import disk_error
-from p2pfs.store.metadata_copy.settings_file import settings_of
 
 MAX_FILE_BYTES = 1024 * 1024
 

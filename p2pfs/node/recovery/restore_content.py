@@ -10,12 +10,12 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ledger_merge import content_cid
-from p2pfs.core.meta.ledger import MAX_VALUE_BYTES, Row, value_of
-from p2pfs.core.protocol import wire
-from p2pfs.core.redundancy import Coding, Redundancy, coding_of, redundancy_fields
+from p2pfs.backup.ledger_merge import content_cid
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.redundancy import Coding, Redundancy, coding_of, redundancy_fields
+from p2pfs.ledger.rows import MAX_VALUE_BYTES, Row, value_of
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
 
 
 class RestoredContent(NamedTuple):

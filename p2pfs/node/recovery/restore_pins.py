@@ -8,19 +8,19 @@ import itertools
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.ledger_merge import DISCARDED, MISSING, RESTORED, SKIPPED, UNCHANGED
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.mirror.source_rows import pin_of
-from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.backup.ledger_merge import DISCARDED, MISSING, RESTORED, SKIPPED, UNCHANGED
+from p2pfs.catalog import pin_versions
+from p2pfs.catalog.pins import Pin
+from p2pfs.content.progress import Work, report_progress
+from p2pfs.formats.redundancy import Coding, Redundancy
+from p2pfs.mirror.source_rows import pin_of
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.pin_upload import MAX_CLOCK_SKEW_S
 from p2pfs.node.content.redundancy_policy import requested_policy
-from p2pfs.node.meta import pin_versions
 from p2pfs.node.pins.retention import with_notes
 from p2pfs.node.recovery.restore_content import needs_map, restore_content
 from p2pfs.node.recovery.restore_rows import RestoreItem
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.progress import Work, report_progress
 
 PAGE = 500
 

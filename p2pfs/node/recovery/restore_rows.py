@@ -1,4 +1,4 @@
-"""Writes backup rows or conflicts to the ledger once their content is durable, as `core.ledger_merge` plans."""
+"""Writes backup rows or conflicts to the ledger once their content is durable, as `backup.ledger_merge` plans."""
 
 from __future__ import annotations
 
@@ -6,22 +6,22 @@ import logging
 from dataclasses import dataclass
 
 from p2pfs import errors
-from p2pfs.core import ledger_merge
-from p2pfs.core.auth.key_format import KEY_KINDS
-from p2pfs.core.auth.revocations import KEY_LEASE_S, LOGOUT, REVOKED, WAS_REVOKED, access_key_id
-from p2pfs.core.buckets import events
-from p2pfs.core.buckets.rows import BUCKET, BUCKET_TTL_S, PARITY
-from p2pfs.core.ledger_merge import KEPT, MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
-from p2pfs.core.master_keys import registry, wrapping
-from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import ABSENT, FULL, MIRRORED, Row, RowKey, Txn, value_of
-from p2pfs.core.redundancy import Redundancy, coding_of
+from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.access.revocations import KEY_LEASE_S, LOGOUT, REVOKED, WAS_REVOKED, access_key_id
+from p2pfs.backup import ledger_merge
+from p2pfs.backup.ledger_merge import KEPT, MISSING, NOT_APPLIED, SKIPPED, MergePolicy, RestorePlan, RestoreTarget
+from p2pfs.buckets.events import events
+from p2pfs.buckets.master_keys import registry, wrapping
+from p2pfs.buckets.rows import BUCKET, BUCKET_TTL_S, PARITY
+from p2pfs.content.progress import Work, report_progress
+from p2pfs.formats.redundancy import Redundancy, coding_of
+from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger.bulk import retry, submit
+from p2pfs.ledger.rows import ABSENT, FULL, MIRRORED, Row, RowKey, Txn, value_of
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.redundancy_policy import bucket_policies, check_setting
-from p2pfs.node.meta.ledger_bulk import retry, submit
 from p2pfs.node.recovery.restore_content import RestoredContent, needs_map, restore_content, with_coding
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.progress import Work, report_progress
 
 log = logging.getLogger(__name__)
 

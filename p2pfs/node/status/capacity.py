@@ -9,20 +9,20 @@ from functools import partial
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import green
-from p2pfs.core.disk_report import DiskReport, Inodes, ReportedDisks
-from p2pfs.core.json_records import between, encode
-from p2pfs.core.placement import copies_on_member
-from p2pfs.core.problems import Advice, Problem
-from p2pfs.core.protocol import wire
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.status.capacity import Layout, NodeSpace, fill_level, repair_level, usable_bytes, write_replicas
-from p2pfs.core.stripes.counts import StripeCounts
-from p2pfs.core.stripes.survival import policy_survival
-from p2pfs.core.swim.member import Member
-from p2pfs.node.members.own_disks import current_members
-from p2pfs.node.meta import trash
+from p2pfs.cluster.own_disks import current_members
+from p2pfs.cluster.swim.member import Member
+from p2pfs.content.stripes.rules.counts import StripeCounts
+from p2pfs.content.stripes.rules.survival import policy_survival
+from p2pfs.disks.disk_report import DiskReport, Inodes, ReportedDisks
+from p2pfs.formats.json_records import between, encode
+from p2pfs.formats.placement import copies_on_member
+from p2pfs.formats.problems import Advice, Problem
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.health.capacity import Layout, NodeSpace, fill_level, repair_level, usable_bytes, write_replicas
 from p2pfs.node.services import Services
 from p2pfs.node.status.parity import default_policy, new_stripe_survival, policy_shortage, stored_stripes
+from p2pfs.protocol import wire
+from p2pfs.repair import trash
 
 RECOUNT = "recount"
 """Like the scope `node`, but first counts recent removals if that is quick."""

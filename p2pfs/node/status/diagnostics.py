@@ -12,15 +12,16 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from p2pfs import errors, green, linux, metrics
+from p2pfs import errors, green, metrics
+from p2pfs.base import linux
+from p2pfs.buckets.master_keys.master_key_status import cluster_warnings
+from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, is_loopback
-from p2pfs.core.protocol import wire
+from p2pfs.disks.datadir import TEMP_SUFFIX, file_system_type
 from p2pfs.node import auto_https
-from p2pfs.node.keys.master_key_status import cluster_warnings
-from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.recovery.recovery_kit import kit_remark
 from p2pfs.node.services import Services, gateway_url
-from p2pfs.store.datadir import TEMP_SUFFIX, file_system_type
+from p2pfs.protocol import wire
 from p2pfs.version import VERSION
 
 PROBE_TIMEOUT_S = 3.0

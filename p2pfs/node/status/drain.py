@@ -6,9 +6,9 @@ import time
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.protocol import wire
-from p2pfs.node.keys.master_key_status import keys_needed_here
+from p2pfs.buckets.master_keys.master_key_status import keys_needed_here
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
 
 DRAINING = "draining"
 """Key in the catalog's notes. Its value is `yes` while this node drains, so that a restart resumes the drain."""

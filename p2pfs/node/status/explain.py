@@ -9,22 +9,22 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.dag import WalkedBlock
-from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.json_records import encode
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.problems import worst_first
-from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.core.status.node_shortage import find_shortage
-from p2pfs.core.stripes.counts import StripeCounts, count_stripe, stripe_problems, survival_text, total_counts
-from p2pfs.core.stripes.decisions import assess
-from p2pfs.core.stripes.stripe import Stripe
-from p2pfs.core.stripes.survival import Location, Survival, survival_of, weakest
+from p2pfs.catalog.pins import Pin
+from p2pfs.content.stripes.block_exchange import Located
+from p2pfs.content.stripes.rules.counts import StripeCounts, count_stripe, stripe_problems, survival_text, total_counts
+from p2pfs.content.stripes.rules.decisions import assess
+from p2pfs.content.stripes.rules.survival import Location, Survival, survival_of, weakest
+from p2pfs.disks.index.stripe_index import StripeIndexLost
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.dag import WalkedBlock
+from p2pfs.formats.ipld.multihash import Multihash
+from p2pfs.formats.json_records import encode
+from p2pfs.formats.problems import worst_first
+from p2pfs.formats.redundancy import Coding, Redundancy
+from p2pfs.formats.stripes.stripe import Stripe
+from p2pfs.health.node_shortage import find_shortage
 from p2pfs.node.pins.resolve_ref import ResolvedRef
 from p2pfs.node.services import Services
-from p2pfs.node.stripes.block_exchange import Located
-from p2pfs.store.index.stripe_index import StripeIndexLost
 
 BATCH_SIZE = 512
 LOCATE_TIMEOUT_S = 15.0

@@ -9,18 +9,18 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors, metrics
-from p2pfs.core.audit_counts import AuditCounts
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, PART, VERSION
-from p2pfs.core.problems import VERDICTS
-from p2pfs.core.status.node_shortage import find_shortage
-from p2pfs.node.meta.ledger_bulk import all_rows
-from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.buckets.rows import BUCKET, OBJECT, PART, VERSION
+from p2pfs.formats.problems import VERDICTS
+from p2pfs.health.node_shortage import find_shortage
+from p2pfs.ledger.bulk import all_rows
+from p2pfs.ledger.raft_node import RaftNode
+from p2pfs.ledger.storage.reader import LedgerReader, LedgerUsage
 from p2pfs.node.mirror.report import refresh_mirror_gauges
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import query_health
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.report import possible_replicas
-from p2pfs.store.meta.ledger_reader import LedgerReader, LedgerUsage
+from p2pfs.repair.audit.audit_counts import AuditCounts
 
 NAMED_BUCKETS = 200
 OTHER = "(other)"

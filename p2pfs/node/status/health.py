@@ -8,25 +8,25 @@ from types import MappingProxyType
 from typing import Annotated, NamedTuple
 
 from p2pfs import green
-from p2pfs.core.audit_counts import AuditCounts, total
-from p2pfs.core.conversion import Backlog
-from p2pfs.core.disk_report import DiskReport, ReportedDisks
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import INLINE, at_most, between
-from p2pfs.core.placement import SHARDS
-from p2pfs.core.problems import DownMember, Problem, ReportedProblems, worst_first
-from p2pfs.core.protocol import wire
-from p2pfs.core.raft.group_view import LedgerReport, LedgerView, ledger_view
-from p2pfs.core.status.disk_health import unmounted_nodes
-from p2pfs.core.status.duplicate_members import shared_names
-from p2pfs.core.status.health import Health, OneWayLink, block_problems, evaluate
-from p2pfs.core.status.node_shortage import Shortage, find_shortage
-from p2pfs.core.stripes.counts import StripeCounts, repair_time_s, stripe_problems
-from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.repair.lost_pins import DamagedPin
+from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.content.stripes.rules.counts import StripeCounts, repair_time_s, stripe_problems
+from p2pfs.conversion.rules import Backlog
+from p2pfs.disks.disk_report import DiskReport, ReportedDisks
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import INLINE, at_most, between
+from p2pfs.formats.placement import SHARDS
+from p2pfs.formats.problems import DownMember, Problem, ReportedProblems, worst_first
+from p2pfs.health.duplicate_members import shared_names
+from p2pfs.health.health import Health, OneWayLink, block_problems, evaluate
+from p2pfs.health.node_shortage import Shortage, find_shortage
+from p2pfs.ledger.raft.group_view import LedgerReport, LedgerView, ledger_view
 from p2pfs.node.services import Services
 from p2pfs.node.status.local_problems import own_problems
 from p2pfs.node.status.parity import lacks_isal, policy_shortage, stored_stripes
+from p2pfs.protocol import wire
+from p2pfs.repair.audit.audit_counts import AuditCounts, total
+from p2pfs.repair.audit.lost_pins import DamagedPin
+from p2pfs.repair.disks.disk_health import unmounted_nodes
 from p2pfs.units import format_duration, format_size
 
 MAX_LOST_PINS = 100

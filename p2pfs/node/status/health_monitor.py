@@ -1,7 +1,7 @@
 """Logs a warning when a fault makes the cluster unhealthy, and another line when the fault is resolved.
 
 This happens whether or not anyone runs `status`. Each node logs only what it knows locally, so no requests are needed.
-Disk failures are logged by `node/disks/disk_monitor.py`.
+Disk failures are logged by `repair/disks/disk_monitor.py`.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ import logging
 import time
 
 from p2pfs import green
-from p2pfs.core.problems import without_amounts
+from p2pfs.formats.problems import without_amounts
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import local_faults
 from p2pfs.node.status.local_problems import is_catalog_incomplete
-from p2pfs.node.worker import Worker
+from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
 

@@ -9,15 +9,15 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from p2pfs import green
-from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.problems import Advice, Problem, limit_problems, run
-from p2pfs.core.status.duplicate_members import duplicate_problems
-from p2pfs.core.swim.member import Member
+from p2pfs.cluster.swim.member import Member
+from p2pfs.disks.disk_report import DiskReport
+from p2pfs.disks.set.mounted_disk import DATA_DIR_ID
+from p2pfs.formats.problems import Advice, Problem, limit_problems, run
+from p2pfs.health.duplicate_members import duplicate_problems
+from p2pfs.ledger.raft_transport import member_of
 from p2pfs.node.gateway_process import GatewaySupervisor
-from p2pfs.node.meta.raft_transport import member_of
 from p2pfs.node.services import Services
 from p2pfs.node.status.capacity import write_problems
-from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
 
 
 def own_problems(services: Services) -> list[Problem]:

@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.status.disk_health import replicas_on_disks
-from p2pfs.core.status.node_shortage import Shortage, find_shortage
-from p2pfs.core.stripes import reed_solomon
-from p2pfs.core.stripes.counts import StripeCounts, total_counts
-from p2pfs.core.stripes.placement import Topology
-from p2pfs.core.stripes.survival import Survival, policy_survival, writable_survival
+from p2pfs.cluster.own_disks import current_members
+from p2pfs.content.stripes.isal import fastest_multiply_add
+from p2pfs.content.stripes.rules.counts import StripeCounts, total_counts
+from p2pfs.content.stripes.rules.placement import Topology
+from p2pfs.content.stripes.rules.survival import Survival, policy_survival, writable_survival
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes import reed_solomon
+from p2pfs.health.node_shortage import Shortage, find_shortage
 from p2pfs.node.content.redundancy_policy import needed_replicas, requested_policy, too_few_disks
-from p2pfs.node.members.own_disks import current_members
 from p2pfs.node.services import Services
-from p2pfs.node.stripes.isal import fastest_multiply_add
+from p2pfs.repair.disks.disk_health import replicas_on_disks
 
 
 class ParityNote(NamedTuple):

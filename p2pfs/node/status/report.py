@@ -7,16 +7,16 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from p2pfs.core.features import too_old_message
-from p2pfs.core.json_records import encode
-from p2pfs.core.problems import Advice, Problem
-from p2pfs.core.status.node_shortage import Shortage, find_shortage
+from p2pfs.catalog.catalog import RecordCounts
+from p2pfs.cluster.features import too_old_message
+from p2pfs.formats.json_records import encode
+from p2pfs.formats.problems import Advice, Problem
+from p2pfs.health.node_shortage import Shortage, find_shortage
 from p2pfs.node.mirror.report import mirror_states, mirrored_by
 from p2pfs.node.services import Services
 from p2pfs.node.status.capacity import repair_remarks
 from p2pfs.node.status.health import ClusterHealth, cluster_health
 from p2pfs.node.status.parity import ParityNote, default_policy, new_stripe_survival, parity_notes
-from p2pfs.store.meta.catalog import RecordCounts
 from p2pfs.units import format_size
 from p2pfs.version import VERSION
 

@@ -9,20 +9,20 @@ from typing import NamedTuple
 import xxhash
 
 from p2pfs import errors, green
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, PART, VERSION
-from p2pfs.core.disk_report import DiskReport
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.status import capacity_trend
-from p2pfs.core.status.capacity_trend import HOUR_S, MOVING, ClusterUsage, Forecast, SpaceSample
-from p2pfs.core.status.history import History
+from p2pfs.buckets.rows import BUCKET, OBJECT, PART, VERSION
+from p2pfs.disks.age_clock import since_boot_s
+from p2pfs.disks.disk_report import DiskReport
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.health import capacity_trend
+from p2pfs.health.capacity_trend import HOUR_S, MOVING, ClusterUsage, Forecast, SpaceSample
+from p2pfs.health.history import History
+from p2pfs.health.record_file import CAPACITY, HISTORY
+from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.node.services import Services
 from p2pfs.node.status.capacity import cluster_capacity
 from p2pfs.node.status.health import cluster_health
 from p2pfs.node.status.parity import default_policy
-from p2pfs.node.worker import Worker
-from p2pfs.store.age_clock import since_boot_s
-from p2pfs.store.meta.ledger_reader import LedgerReader
-from p2pfs.store.record_file import CAPACITY, HISTORY
+from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
 

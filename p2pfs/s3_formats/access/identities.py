@@ -5,7 +5,7 @@ Source: "Principal key values" and "aws:PrincipalArn" in AWS's IAM User Guide.
 
 from __future__ import annotations
 
-from p2pfs.core.auth.principal import Principal
+from p2pfs.access.principal import Principal
 
 ACCOUNT = "p2pfs"
 ACCOUNT_ARN = f"arn:aws:iam::{ACCOUNT}:"

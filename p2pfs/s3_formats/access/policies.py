@@ -16,7 +16,7 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from p2pfs.core.auth.sessions import MAX_POLICY_BYTES
+from p2pfs.access.sessions import MAX_POLICY_BYTES
 from p2pfs.s3_formats.access import identities
 from p2pfs.s3_formats.access.acls import OWNER_ID
 from p2pfs.s3_formats.access.policy_conditions import (

@@ -16,7 +16,7 @@ from decimal import Decimal
 from ipaddress import ip_address, ip_network
 from typing import Any, NamedTuple
 
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.s3_formats.access.identities import ACCOUNT_ARN
 
 Value = str | list[str] | frozenset[str | None] | None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.buckets.rows import BucketInfo
 from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.error_codes import S3Error
 

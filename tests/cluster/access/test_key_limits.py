@@ -18,11 +18,11 @@ from botocore.exceptions import ClientError
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import S3Client, post_form, send
 from p2pfs import Client, errors
+from p2pfs.access.access_keys import row_keys, use_row_key
 from p2pfs.cli.commands import s3_keys
 from p2pfs.cli.output import Output
-from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.keys.access_keys import row_keys, use_row_key
+from p2pfs.ledger.rows import RowKey, Txn
 from p2pfs.setup import s3_quickstart
 from tests.cluster.buckets import boto, change, read, rows, serving
 from tests.unit.cli.runner import Runner, on_terminal

@@ -16,7 +16,7 @@ from devtools.harness import s3
 from devtools.harness.cluster import free_port
 from devtools.harness.s3 import S3Client, S3Response
 from p2pfs.client import Client
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.ledger.rows import RowKey
 from tests.cluster import buckets
 
 DENIED = (403, "AccessDenied")

@@ -21,7 +21,7 @@ from devtools.harness.s3 import ACCESS, SECRET, make_key, post_form, send
 from devtools.harness.sessions import Caller, lakekeeper_policy, polaris_policy, policy, statement
 from devtools.harness.webhook import Receiver, receiving, rules_document
 from p2pfs import Client
-from p2pfs.core.auth import sessions
+from p2pfs.access import sessions
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster.buckets import read
 from tests.cluster.s3_tools.client_packages import install

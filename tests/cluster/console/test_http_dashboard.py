@@ -17,10 +17,10 @@ import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import Client
-from p2pfs.core.placement import SHARDS
-from p2pfs.core.repair.shard_states import HEALTHY, UNKNOWN
+from p2pfs.formats.placement import SHARDS
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.web.console_pages import FOLDER, PAGES, console_address
+from p2pfs.repair.audit.shard_states import HEALTHY, UNKNOWN
 from tests.cluster.http.api_client import Api
 from tests.cluster.http.http_client import http_request
 

@@ -15,12 +15,12 @@ from devtools.harness.cluster import Cluster, wait_until
 from devtools.harness.raft import await_voters
 from devtools.harness.s3 import ACCESS, SECRET
 from devtools.harness.webhook import rules_document
-from p2pfs.core.auth import sessions
-from p2pfs.core.auth.rights import KEY_ROLES
+from p2pfs.access import sessions
 from p2pfs.gateway.api.dispatch import ROUTES
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.files.row_sources import encode_cursor
 from p2pfs.gateway.router import MOUNTS
+from p2pfs.protocol.rights import KEY_ROLES
 from tests.cluster import buckets
 from tests.cluster.console.key_site import (
     Login,

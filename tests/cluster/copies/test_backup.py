@@ -23,9 +23,10 @@ from devtools.harness.cluster import ROOT, Node, wait_until
 from devtools.harness.s3 import ACCESS, SECRET
 from p2pfs import Client, errors
 from p2pfs.client.backup.directory_layout import BackupFolder, block_name
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta import ledger_conflicts, ledger_dump
-from p2pfs.core.meta.ledger import Row, RowKey, value_of
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger.rows import Row, RowKey, value_of
+from p2pfs.ledger.storage import ledger_dump
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
 
 MIB = 1024 * 1024

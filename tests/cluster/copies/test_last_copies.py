@@ -13,9 +13,9 @@ import pytest
 from devtools.harness.cluster import ROOT, Node, clean_environment
 from devtools.harness.s3 import ACCESS, SECRET
 from p2pfs import errors
-from p2pfs.core.master_keys import key_text
-from p2pfs.core.meta.ledger import RowKey, value_of
-from p2pfs.crypt import key_export
+from p2pfs.buckets.master_keys import key_text
+from p2pfs.formats.crypt import key_export
+from p2pfs.ledger.rows import RowKey, value_of
 from p2pfs.setup.minio_variables import anonymous_policy
 from tests.cluster.buckets import boto, change, rows, serving
 

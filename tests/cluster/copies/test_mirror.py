@@ -13,9 +13,9 @@ from devtools.harness.cluster import wait_until
 from devtools.harness.mirror import NAME, VERSIONING, Site
 from devtools.harness.s3 import S3Client, send
 from p2pfs import errors
-from p2pfs.core.protocol import wire
 from p2pfs.net import tls
 from p2pfs.net.client_connection import connect
+from p2pfs.protocol import wire
 
 LARGE = random.Random(1).randbytes(5 << 20)
 LOCK = {"x_amz_object_lock_mode": "COMPLIANCE", "x_amz_object_lock_retain_until_date": "2099-01-01T00:00:00Z"}

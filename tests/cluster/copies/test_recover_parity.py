@@ -16,11 +16,11 @@ import pytest
 
 from devtools.harness.block_copies import copies_of
 from devtools.harness.cluster import ROOT, Cluster, wait_until
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.stripes import stripe_map
-from p2pfs.core.stripes.stripe import Stripe
-from tests.unit.node.stripes.encoding import encode
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes import stripe_map
+from p2pfs.formats.stripes.stripe import Stripe
+from tests.unit.content.stripes.encoding import encode
 from tests.vectors.reed_solomon import leaves_of
 
 CONTENT = random.Random(0).randbytes(6 * 256 * 1024 + 100_001)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from devtools.harness.cluster import Node
 from p2pfs import Client
-from p2pfs.store import master_key_file
+from p2pfs.buckets.master_keys import master_key_file
 
 WAIT_S = 60
 SSE = {"ServerSideEncryption": "AES256"}

@@ -16,12 +16,12 @@ from werkzeug.wrappers import Request
 from devtools.harness.cluster import ROOT, wait_until
 from devtools.harness.mirror import Site
 from p2pfs import errors
-from p2pfs.core.buckets.rows import OBJECT, PART, Object
-from p2pfs.core.meta.ledger import RowKey
-from p2pfs.crypt.part_binding import FIELDS
+from p2pfs.buckets.rows import OBJECT, PART, Object
+from p2pfs.formats.crypt.part_binding import FIELDS
 from p2pfs.gateway.anonymous_access import GuardedNode
 from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import RowKey
 from tests.cluster import buckets
 from tests.cluster.encryption.sse_requests import MODES, SSE_KMS, begin, crc32
 from tests.cluster.http.http_client import http_request

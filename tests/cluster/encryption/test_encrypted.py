@@ -14,8 +14,8 @@ from devtools.demo import is_same_tree
 from devtools.harness import forkserver
 from devtools.harness.cluster import CLI, Cluster, Node
 from p2pfs import CID, Client
-from p2pfs.crypt.links import EncryptedLink
-from p2pfs.crypt.segments import SEGMENT_BYTES, capacity
+from p2pfs.formats.crypt.links import EncryptedLink
+from p2pfs.formats.crypt.segments import SEGMENT_BYTES, capacity
 
 FIRST, OTHER = capacity(0), capacity(1)
 SECRET_TEXT = b"the treasure is below the third palm tree"

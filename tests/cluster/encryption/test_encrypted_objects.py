@@ -21,8 +21,8 @@ from devtools.harness.cluster import Node
 from p2pfs import Client, errors
 from p2pfs.client import part_files
 from p2pfs.client.download import decrypt
-from p2pfs.core.protocol import wire
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.protocol import wire
 from tests.cluster import buckets
 from tests.cluster.http.http_client import http_request as get
 from tests.cluster.http.share_fixtures import archived

@@ -15,10 +15,9 @@ import pytest
 from devtools.harness.cluster import Node, clean_environment, frozen, wait_until
 from devtools.harness.s3 import ACCESS, make_key
 from p2pfs import Client, errors
-from p2pfs.core.master_keys import wrapping
-from p2pfs.core.meta.ledger import RowKey, value_of
+from p2pfs.buckets.master_keys import master_key_file, wrapping
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.store import master_key_file
+from p2pfs.ledger.rows import RowKey, value_of
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
 from tests.cluster.encryption.kms_commands import SSE, WAIT_S, kms, lose_keys, saved, states
 

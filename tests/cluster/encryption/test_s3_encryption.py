@@ -18,10 +18,10 @@ import pytest
 from devtools.harness import s3
 from devtools.harness.cluster import Cluster
 from devtools.harness.s3 import S3Client, S3Response
-from p2pfs.core.buckets.rows import MAX_PLAIN_PARTS, PART
-from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.buckets.rows import MAX_PLAIN_PARTS, PART
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import RowKey, Txn
 from p2pfs.s3_formats.encryption_config import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID
 from p2pfs.s3_formats.error_codes import S3Error
 from tests.cluster.encryption.sse_requests import (

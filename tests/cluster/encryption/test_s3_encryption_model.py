@@ -11,9 +11,9 @@ import pytest
 from devtools.harness.cluster import Node
 from devtools.harness.s3 import S3Client
 from p2pfs import Client
-from p2pfs.core.protocol import wire
-from p2pfs.crypt import segments
+from p2pfs.formats.crypt import segments
 from p2pfs.gateway.s3.handlers.multipart import MIN_PART_BYTES
+from p2pfs.protocol import wire
 from tests.cluster import buckets
 from tests.cluster.encryption.sse_requests import MODES, SSE_C, begin, complete
 

@@ -14,7 +14,7 @@ from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client
 from p2pfs.client.upload import encrypt as upload_encrypt
 from p2pfs.client.upload import send
-from p2pfs.local_tree import ReadFailed
+from p2pfs.local.tree_walk import ReadFailed
 
 
 @pytest.fixture(scope="module")

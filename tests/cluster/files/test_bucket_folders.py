@@ -12,8 +12,8 @@ import pytest
 
 from devtools.harness.cluster import Node
 from p2pfs import Client, errors
-from p2pfs.core.meta.ledger import RowKey
-from p2pfs.node.buckets.bucket_objects import PAGE
+from p2pfs.buckets.bucket_objects import PAGE
+from p2pfs.ledger.rows import RowKey
 from tests.cluster.buckets import boto, change, read, rows, serving
 
 

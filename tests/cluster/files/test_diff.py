@@ -16,7 +16,7 @@ from p2pfs import Client, errors
 from p2pfs.client.download import local_caches
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.update import tree_updater
-from p2pfs.core.ipld.tree_change import Change
+from p2pfs.formats.ipld.tree_change import Change
 
 BIG = random.Random(1).randbytes(2 * 1024 * 1024 + 5)
 CHANGES = [

@@ -84,7 +84,7 @@ def test_looking_for_a_node_loads_no_slow_modules(client: Client, node: Node) ->
     code = (
         "import sys; before = set(sys.modules); from p2pfs.cli import main\n"
         f"assert not main(['--node={node.control}', 'get', '--force', 'file'])\n"
-        "print(sorted({'p2pfs.local_tree', 'mmh3', 'fractions'} & (set(sys.modules) - before)))"
+        "print(sorted({'p2pfs.local.tree_walk', 'mmh3', 'fractions'} & (set(sys.modules) - before)))"
     )
     assert subprocess.check_output([sys.executable, "-c", code], text=True).splitlines()[-1] == "[]"
 

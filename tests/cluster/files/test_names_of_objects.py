@@ -9,11 +9,11 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 from p2pfs import Client, errors
-from p2pfs.compute_cid import identify
-from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.core.ipld.import_profile import profile
+from p2pfs.buckets.rows import BucketInfo
+from p2pfs.formats.ipld.import_profile import profile
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.local.compute_cid import identify
 
 pytestmark = pytest.mark.trouble
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
-from p2pfs.core.ipld import car
-from p2pfs.core.ipld.balanced import Block
-from p2pfs.core.ipld.cid import CBOR, CID, DAG_JSON, JSON, RAW
-from p2pfs.core.ipld.multihash import SHA2_512
-from tests.unit.core.ipld.linked_blocks import block, dag_cbor, dag_json, link
+from p2pfs.formats.ipld import car
+from p2pfs.formats.ipld.balanced import Block
+from p2pfs.formats.ipld.cid import CBOR, CID, DAG_JSON, JSON, RAW
+from p2pfs.formats.ipld.multihash import SHA2_512
+from tests.unit.formats.ipld.linked_blocks import block, dag_cbor, dag_json, link
 
 pytestmark = pytest.mark.trouble
 

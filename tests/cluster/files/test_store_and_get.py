@@ -17,7 +17,7 @@ from devtools.harness import forkserver
 from devtools.harness.block_copies import copies_of
 from devtools.harness.cluster import CLI, Cluster, Node, wait_until
 from p2pfs import CID, Client
-from p2pfs.core.ipld.import_profile import CHUNKERS
+from p2pfs.formats.ipld.import_profile import CHUNKERS
 
 MIB = 1024 * 1024
 

@@ -11,7 +11,7 @@ from devtools.demo import is_same_tree
 from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import Client, errors
-from p2pfs.store.layout import block_name
+from p2pfs.disks.layout import block_name
 from tests.cluster.files.local_files import files, inside, make
 
 

@@ -20,9 +20,9 @@ from p2pfs.client.download import update_directory as download_update
 from p2pfs.client.download.update.atomic_replace import PART_SUFFIX
 from p2pfs.client.download.update_directory import Updated
 from p2pfs.client.rpc.calls import ResponseStream
-from p2pfs.core.ipld import car, dagpb, varint
-from p2pfs.core.ipld.cid import CID, DAG_PB
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.formats.ipld import car, dagpb, varint
+from p2pfs.formats.ipld.cid import CID, DAG_PB
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
 MIB = 1024 * 1024
 MODES = [("here", False), ("afar", False), ("here", True), ("afar", True)]

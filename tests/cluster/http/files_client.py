@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 import pytest
 
 from devtools.harness.cluster import Cluster
-from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster.http.api_client import Api

@@ -6,11 +6,11 @@ import io
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from p2pfs.core.ipld import car, dag, unixfs
-from p2pfs.core.ipld.balanced import Block
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Multihash
-from tests.unit.core.dags import file_node, node, raw
+from p2pfs.formats.ipld import car, dag, unixfs
+from p2pfs.formats.ipld.balanced import Block
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Multihash
+from tests.unit.formats.ipld.dags import file_node, node, raw
 
 ASCII = b"hello application/vnd.ipld.car\n"
 """31 bytes, as in the suite."""

@@ -31,14 +31,14 @@ from urllib.parse import quote, urlsplit
 import pytest
 
 from devtools.harness.cluster import Cluster, Node
-from p2pfs.core.ipld import unixfs
-from p2pfs.core.ipld.balanced import Block
-from p2pfs.core.ipld.cid import CBOR, CID, JSON
+from p2pfs.formats.ipld import unixfs
+from p2pfs.formats.ipld.balanced import Block
+from p2pfs.formats.ipld.cid import CBOR, CID, JSON
 from tests.cluster.http.gateway import ASCII, MULTIBLOCK, PIECES, TRICKY, FixtureTree, folder, pack, tree, unpack
 from tests.cluster.http.http_client import HttpResponse, http_request
-from tests.unit.core.dags import file_node, node, raw
-from tests.unit.core.ipld.linked_blocks import block, dag_cbor, dag_json
-from tests.unit.core.ipld.linked_blocks import link as link_in_cbor
+from tests.unit.formats.ipld.dags import file_node, node, raw
+from tests.unit.formats.ipld.linked_blocks import block, dag_cbor, dag_json
+from tests.unit.formats.ipld.linked_blocks import link as link_in_cbor
 
 ABSENT = "QmYzfKSE55XCjD1MW128RfciAf2DViABhEiXfgVFMabSjN"
 IMMUTABLE = "public, max-age=29030400, immutable"

@@ -13,12 +13,12 @@ import pytest
 from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import Cluster, wait_until
-from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.access.access_keys import row_keys
 from p2pfs.gateway.api import bucket_routes, cluster_routes, key_routes
 from p2pfs.gateway.api.dispatch import ROUTES
 from p2pfs.gateway.api.route_types import Route
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.keys.access_keys import row_keys
+from p2pfs.ledger.rows import RowKey, Txn
 from tests.cluster.buckets import boto, change, listed_keys, rows, serving
 from tests.cluster.http.api_client import Api
 from tests.cluster.http.http_client import http_request

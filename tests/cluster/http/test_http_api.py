@@ -17,7 +17,7 @@ import pytest
 from devtools.harness.cluster import ROOT, Cluster, wait_until
 from p2pfs import Client
 from p2pfs.client import Stored, reports
-from p2pfs.core.json_records import decode, encode
+from p2pfs.formats.json_records import decode, encode
 from p2pfs.gateway.api.dispatch import ROUTES
 from p2pfs.gateway.api.openapi import role_for
 from tests.cluster.http.api_client import MIB, Api

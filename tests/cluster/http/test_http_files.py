@@ -12,7 +12,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 from p2pfs import Client
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
 from tests.cluster.http.api_client import MIB
 from tests.cluster.http.files_client import (

@@ -11,8 +11,8 @@ import pytest
 
 from devtools.harness.webhook import rules_document
 from p2pfs import errors
-from p2pfs.core.buckets.read_only import claim_key
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets.read_only import claim_key
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.move import FILES_PER_REQUEST

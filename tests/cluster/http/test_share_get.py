@@ -17,12 +17,12 @@ import pytest
 from devtools.harness.cluster import CLI, Node, run
 from p2pfs import Client, errors
 from p2pfs.client.share import get, http_reader
-from p2pfs.core.file_selection import SkippedEntry
-from p2pfs.core.ipld import car, dagpb
-from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
-from p2pfs.core.protocol.share_transfer import PIECE_BYTES, Entry, Head, encode_head
+from p2pfs.formats.ipld import car, dagpb
+from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.gateway.files.row_sources import encode_cursor
 from p2pfs.gateway.share.folders import ROWS_PER_PAGE
+from p2pfs.local.file_selection import SkippedEntry
+from p2pfs.shares.share_transfer import PIECE_BYTES, Entry, Head, encode_head
 from tests.cluster import buckets
 from tests.cluster.http.http_client import http_request
 from tests.cluster.http.share_fixtures import ODD, put

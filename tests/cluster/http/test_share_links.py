@@ -19,11 +19,11 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from p2pfs import Client, errors
-from p2pfs.core.auth import share_links
-from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.row_sources import decode_cursor, encode_cursor
 from p2pfs.gateway.share.folders import ROWS_PER_PAGE
+from p2pfs.ledger.rows import Row, RowKey, Txn
+from p2pfs.shares import share_links
 from tests.cluster import buckets
 from tests.cluster.http.http_client import http_request as get
 from tests.cluster.http.share_fixtures import ODD, archived, put

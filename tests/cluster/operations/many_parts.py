@@ -8,9 +8,9 @@ from typing import NamedTuple
 
 from devtools.harness.cluster import Node
 from devtools.harness.s3 import S3Client, S3Response
-from p2pfs.core.buckets.rows import PART, to_objects
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.buckets.rows import PART, to_objects
 from p2pfs.gateway.s3.handlers.multipart import MIN_PART_BYTES
+from p2pfs.ledger.rows import RowKey
 from tests.cluster import buckets
 
 CONTENT = random.Random(2).randbytes(MIN_PART_BYTES + 1)

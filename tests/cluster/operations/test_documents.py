@@ -17,8 +17,8 @@ import pytest
 
 from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import CLI, ROOT, Cluster, free_port, wait_until
-from p2pfs.core.protocol.declarations import SETTINGS
-from p2pfs.store.datadir import TEMP_SUFFIX
+from p2pfs.buckets.declarations import SETTINGS
+from p2pfs.disks.datadir import TEMP_SUFFIX
 from tests.cluster.operations.documented_commands import clean_environment, code_blocks, shell
 from tests.doc_pages import cells, read_page, section
 

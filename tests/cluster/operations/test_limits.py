@@ -12,16 +12,16 @@ import pytest
 from devtools.harness.attacks import Target
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.pins import MAX_NAME_BYTES
-from p2pfs.core.protocol import block_batch, wire
-from p2pfs.core.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_to_wire
+from p2pfs.catalog.pins import MAX_NAME_BYTES
+from p2pfs.cluster.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_to_wire
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.net import tls
 from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.node.content.store_records import MAX_DEPTH
 from p2pfs.node.handlers.peers.blocks import MAX_HAVE_CIDS
 from p2pfs.node.handlers.requests import MAX_REPLICAS
+from p2pfs.protocol import block_batch, wire
 from tests.cluster.operations.refusals import message
 
 CIDS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(MAX_HAVE_CIDS + 1)]

@@ -16,15 +16,15 @@ import pytest
 from devtools.harness.cluster import Node
 from devtools.harness.s3 import S3Client
 from p2pfs import Client, errors
-from p2pfs.core.buckets.rows import MAX_PLAIN_PARTS
-from p2pfs.core.ipld.directory import MAX_NAME_BYTES as MAX_ENTRY_BYTES
-from p2pfs.core.ipld.directory import MAX_TARGET_BYTES
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES, MAX_VALUE_BYTES, RowKey
-from p2pfs.core.meta.pins import MAX_NAME_BYTES
+from p2pfs.buckets.rows import MAX_PLAIN_PARTS
+from p2pfs.catalog.pins import MAX_NAME_BYTES
+from p2pfs.formats.ipld.directory import MAX_NAME_BYTES as MAX_ENTRY_BYTES
+from p2pfs.formats.ipld.directory import MAX_TARGET_BYTES
 from p2pfs.gateway.s3.handlers.multipart import MIN_PART_BYTES
 from p2pfs.gateway.s3.handlers.put_object import MAX_META_BYTES
 from p2pfs.gateway.s3.paging import MAX_ENTRIES
-from p2pfs.local_tree import MAX_TREE_DEPTH
+from p2pfs.ledger.rows import MAX_KEY_BYTES, MAX_VALUE_BYTES, RowKey
+from p2pfs.local.tree_walk import MAX_TREE_DEPTH
 from p2pfs.s3_formats.website_config import MAX_LOCATION_LENGTH
 from p2pfs.s3_formats.xml_documents import MAX_DELETE_KEYS, MAX_PARTS
 from tests.cluster import buckets

@@ -23,14 +23,14 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.s3 import S3Client, S3Response, send
 from p2pfs import Client
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES, MAX_VALUE_BYTES
 from p2pfs.gateway.api.content_routes import MAX_PINS
 from p2pfs.gateway.common import file_response, tar_upload
 from p2pfs.gateway.http import parser, server
 from p2pfs.gateway.ipfs import html_pages
 from p2pfs.gateway.s3 import paging
 from p2pfs.gateway.s3.handlers import put_object
-from p2pfs.pacing import receiving
+from p2pfs.ledger.rows import MAX_KEY_BYTES, MAX_VALUE_BYTES
+from p2pfs.net.pacing import receiving
 from p2pfs.s3_formats import xml_documents
 from p2pfs.s3_formats.access import policies
 from tests.cluster.buckets import rows, serving

@@ -19,29 +19,30 @@ import pytest
 from devtools.harness.attacks import Target
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
+from p2pfs.access import invitations
+from p2pfs.backup import ledger_merge
+from p2pfs.catalog import pins
+from p2pfs.cluster.hlc import stamp_of
+from p2pfs.cluster.swim import member
 from p2pfs.config.options import ALL_OPTIONS
-from p2pfs.core import ledger_merge
-from p2pfs.core.ipld import car, dag, dag_cbor_json, dagpb, hamt, unixfs
-from p2pfs.core.ipld.balanced import Block
-from p2pfs.core.ipld.cid import CID, DAG_CBOR
-from p2pfs.core.ipld.directory import MAX_NAME_BYTES, MAX_TARGET_BYTES
-from p2pfs.core.meta import ledger, pins
-from p2pfs.core.meta.hlc import stamp_of
-from p2pfs.core.protocol import block_batch, wire
-from p2pfs.core.swim import member
-from p2pfs.local_tree import MAX_TREE_DEPTH
+from p2pfs.formats.ipld import car, dag, dag_cbor_json, dagpb, hamt, unixfs
+from p2pfs.formats.ipld.balanced import Block
+from p2pfs.formats.ipld.cid import CID, DAG_CBOR
+from p2pfs.formats.ipld.directory import MAX_NAME_BYTES, MAX_TARGET_BYTES
+from p2pfs.ledger.rows import MAX_ROWS, RowKey
+from p2pfs.local.tree_walk import MAX_TREE_DEPTH
 from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import split_address
 from p2pfs.net.framed_socket import TimeLimits
 from p2pfs.node.content import store_records
 from p2pfs.node.handlers import requests
 from p2pfs.node.handlers.peers.blocks import MAX_HAVE_CIDS
-from p2pfs.node.members import invitations
+from p2pfs.protocol import block_batch, wire
 from tests.cluster import buckets
 from tests.cluster.http.gateway import folder, pack
 from tests.cluster.operations.refusals import message
-from tests.unit.core import dags
-from tests.unit.core.ipld.linked_blocks import block
+from tests.unit.formats.ipld import dags
+from tests.unit.formats.ipld.linked_blocks import block
 
 pytestmark = pytest.mark.slow
 
@@ -172,10 +173,10 @@ def test_invitations(client: Client) -> None:
 
 
 def test_rows_per_transaction_and_load(node: Node) -> None:
-    row_keys = [ledger.RowKey("test", "bucket", str(number)) for number in range(ledger.MAX_ROWS)]
+    row_keys = [RowKey("test", "bucket", str(number)) for number in range(MAX_ROWS)]
     buckets.change(node, *((place, "{}") for place in row_keys))
     value = buckets.rows(node, "test", "bucket")[0]
-    rows = [value._replace(row_key=ledger.RowKey("test", "other", str(number))).to_wire()
+    rows = [value._replace(row_key=RowKey("test", "other", str(number))).to_wire()
             for number in range(ledger_merge.MAX_LOAD_ROWS)]
     with buckets.Gateway(str(node.control)) as gateway:
         body = json.dumps({"rows": rows, "displaced": f"{ledger_merge.DISPLACED}01234567"}).encode()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import S3Client, S3Response
-from p2pfs.core.checksums import HASHES
+from p2pfs.formats.checksums import HASHES
 
 
 def port_of(node: Node) -> int:

@@ -18,9 +18,9 @@ from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import Node
 from devtools.harness.s3 import ACCESS, SECRET, S3Client, S3Response, post_form, send
-from p2pfs.core.buckets.rows import object_of
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.buckets.rows import object_of
 from p2pfs.gateway.s3 import operations, signing
+from p2pfs.ledger.rows import RowKey
 from tests.cluster import buckets
 from tests.unit.gateway.buckets.sse_c_headers import headers as customer_headers
 

@@ -21,9 +21,9 @@ from botocore import xform_name
 from botocore.exceptions import ClientError
 from botocore.session import get_session
 
-from p2pfs.core.meta.ledger import RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.operations import OPERATIONS
+from p2pfs.ledger.rows import RowKey, Txn
 from tests.cluster import buckets
 
 MODEL = get_session().get_service_model("s3")

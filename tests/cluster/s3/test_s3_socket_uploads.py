@@ -16,7 +16,7 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.s3 import S3Client
 from p2pfs import errors
-from p2pfs.core.checksums import HASHES
+from p2pfs.formats.checksums import HASHES
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.net import tls
 from p2pfs.net.client_connection import connect

@@ -6,9 +6,9 @@ import json
 from pathlib import Path
 
 from devtools.harness import s3
-from p2pfs.core.buckets.rows import OBJECT, bucket_row_key
-from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.buckets.rows import OBJECT, bucket_row_key
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import RowKey, Txn
 
 TAGS = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
 RETENTION = b"<Retention><Mode>GOVERNANCE</Mode><RetainUntilDate>2100-01-01T00:00:00Z</RetainUntilDate></Retention>"

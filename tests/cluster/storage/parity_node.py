@@ -9,8 +9,8 @@ from typing import Any
 
 from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.s3 import make_key
-from p2pfs.core.meta.ledger import value_of
-from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.formats.redundancy import Coding, Redundancy
+from p2pfs.ledger.rows import value_of
 from tests.cluster.buckets import rows
 
 MIB = 2**20

@@ -8,9 +8,9 @@ import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from devtools.scale.prefill import add_pins, make_pins
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import IDENTITY, multihash
-from p2pfs.node.meta.catalog_snapshot import PAGE_RECORDS
+from p2pfs.catalog.snapshot import PAGE_RECORDS
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import IDENTITY, multihash
 
 PINS = PAGE_RECORDS + 2000
 

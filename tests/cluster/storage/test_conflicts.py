@@ -13,8 +13,8 @@ from devtools.harness.cluster import Node, wait_until
 from devtools.harness.raft import await_voters, leader
 from devtools.harness.s3 import make_key
 from p2pfs import errors
-from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import Row, RowKey
+from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger.rows import Row, RowKey
 from tests.cluster.buckets import boto, change, contents, listed_keys, read, rows, serving
 
 pytestmark = pytest.mark.trouble

@@ -14,9 +14,9 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.redundancy import Coding
-from p2pfs.store.meta.catalog_dump import read_snapshot
+from p2pfs.catalog.catalog_dump import read_snapshot
+from p2pfs.catalog.pins import Pin
+from p2pfs.formats.redundancy import Coding
 from tests.cluster.buckets import boto, read
 from tests.cluster.storage.parity_node import MIB, is_striped, node_with_disks, values
 

@@ -14,7 +14,7 @@ import pytest
 from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
-from p2pfs.core.json_records import encode
+from p2pfs.formats.json_records import encode
 
 WAIT_S = 180
 OPTIONS = {"storage__disk_timeout": "60s"}

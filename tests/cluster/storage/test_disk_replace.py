@@ -22,7 +22,7 @@ from p2pfs.cli.commands import disk_changes
 from p2pfs.cli.output import Output
 from p2pfs.client.reports import Impact, KnownDisk
 from p2pfs.config import load
-from p2pfs.core.disk_report import DiskReport
+from p2pfs.disks.disk_report import DiskReport
 from p2pfs.setup import config_file, new_disks
 
 pytestmark = pytest.mark.trouble

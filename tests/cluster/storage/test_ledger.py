@@ -10,8 +10,8 @@ import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import errors
-from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import ABSENT, RowKey, Txn
 
 RETRY_S = 20.0
 

@@ -14,9 +14,9 @@ import pytest
 
 from devtools.harness.cluster import Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import RowKey, value_of
-from p2pfs.core.redundancy import Coding, Redundancy
+from p2pfs.formats.redundancy import Coding, Redundancy
+from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger.rows import RowKey, value_of
 from tests.cluster.buckets import boto, change, read, rows, serving
 from tests.cluster.storage.parity_node import MIB, is_striped, node_with_disks, values
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from devtools.harness.cluster import Node
 from p2pfs import Client
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 
 
 def content(node: Node, cid: CID) -> bytes:

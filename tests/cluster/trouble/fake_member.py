@@ -12,18 +12,18 @@ from types import TracebackType
 from typing import Any
 
 from devtools.harness.cluster import Cluster, wait_until
-from p2pfs.core.audit_counts import AuditCounts
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import Multihash
-from p2pfs.core.json_records import encode
-from p2pfs.core.meta.pins import PARTITIONS
-from p2pfs.core.protocol import block_batch, stripe_messages, wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.swim.member import Member, gossip_from_wire, gossip_to_wire
+from p2pfs.catalog.pins import PARTITIONS
+from p2pfs.cluster.swim.member import Member, gossip_from_wire, gossip_to_wire
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Multihash
+from p2pfs.formats.json_records import encode
 from p2pfs.net import tls
 from p2pfs.net.client_connection import connect
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Session
+from p2pfs.protocol import block_batch, stripe_messages, wire
+from p2pfs.protocol.wire import Line
+from p2pfs.repair.audit.audit_counts import AuditCounts
 from tests import sockets
 
 Behaviour = Callable[["FakeMember", Session, Line], None]

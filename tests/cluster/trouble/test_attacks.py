@@ -18,10 +18,10 @@ import pytest
 from devtools.harness.attacks import ATTACKS, under_attack
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net.connection_limits import CONNECTIONS_PER_MEMBER, MAX_UNAUTHENTICATED_PER_HOST
 from p2pfs.net.server import Session
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 from tests.cluster.trouble.fake_member import FakeMember
 
 MIB = 1024 * 1024

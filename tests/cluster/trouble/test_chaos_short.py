@@ -12,7 +12,7 @@ from devtools.chaos.__main__ import Chaos, parse
 from devtools.chaos.faults import ALL, DAMAGE, damage, tracks
 from devtools.chaos.fork import OBJECTS
 from devtools.harness.block_copies import BlockCopy
-from p2pfs.core.raft.voter_selection import target_voter_count
+from p2pfs.ledger.raft.voter_selection import target_voter_count
 
 SEED = 4
 

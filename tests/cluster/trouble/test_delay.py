@@ -13,8 +13,8 @@ from devtools.bench.__main__ import main
 from devtools.bench.delay import PORT, delayed_network, namespaced_cluster
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.processes import MIB
-from p2pfs.node.members.connection_pool import MIN_WINDOW
-from p2pfs.node.members.peer_client import POOL_SIZES
+from p2pfs.cluster.connection_pool import MIN_WINDOW
+from p2pfs.cluster.peer_client import POOL_SIZES
 
 ROUND_TRIP_S = 0.06
 FILE_MIB = 48

@@ -14,9 +14,9 @@ import pytest
 
 from devtools.harness import forkserver
 from devtools.harness.cluster import CLI, Cluster, Node, wait_until
-from p2pfs.core.ipld import car, unixfs
-from tests.unit.core.dags import file_node, raw
-from tests.unit.core.dags import node as dag_node
+from p2pfs.formats.ipld import car, unixfs
+from tests.unit.formats.ipld.dags import file_node, raw
+from tests.unit.formats.ipld.dags import node as dag_node
 
 VECTORS = Path(__file__).resolve().parents[2] / "vectors"
 CARS = {Path(car["file"]).name: car for car in json.loads((VECTORS / "public.json").read_text())["cars"]}

@@ -14,11 +14,11 @@ from typing import NamedTuple
 import pytest
 
 from devtools.harness.cluster import CLI, Cluster, Node
-from p2pfs.core.ipld import car, hamt, unixfs, varint
-from p2pfs.core.ipld.balanced import Block
-from p2pfs.core.ipld.cid import CID
-from tests.unit.core.dags import node as dag_node
-from tests.unit.core.dags import raw
+from p2pfs.formats.ipld import car, hamt, unixfs, varint
+from p2pfs.formats.ipld.balanced import Block
+from p2pfs.formats.ipld.cid import CID
+from tests.unit.formats.ipld.dags import node as dag_node
+from tests.unit.formats.ipld.dags import raw
 
 EVIL = raw(b"evil\n")
 ESCAPES = b"\x1b]0;title\x07\x1b[2Jx\nbafkforged  9  y\xc2\x9b1m\xe2\x80\xae"

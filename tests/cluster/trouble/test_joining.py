@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
-from p2pfs.core.auth.invitation import PREFIX, format_token, parse_token
 from p2pfs.net import certificates
+from p2pfs.protocol.invitation import PREFIX, format_token, parse_token
 from tests.sockets import issue_tls_files
 
 OPTIONS = {"storage.reserve_free": "0"}
@@ -180,7 +180,7 @@ def test_unreachable_inviter_exits_with_7(tmp_path: Path) -> None:
 
 
 def _any_token() -> str:
-    from p2pfs.core.auth.invitation import InvitationToken
+    from p2pfs.protocol.invitation import InvitationToken
 
     return format_token(InvitationToken("127.0.0.1:1", "0" * 32, 4_000_000_000, bytes(16)))
 

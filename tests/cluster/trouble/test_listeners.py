@@ -16,7 +16,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.processes import process_tree
-from p2pfs.core.status.alerts import Condition
+from p2pfs.health.alerts import Condition
 from tests.cluster.trouble.certificates import new_key, wait_problem, write_certificate, write_key
 
 OPTIONS = ("gateway.listen", "s3.listen", "gateway.share_listen", "s3.website_listen")

@@ -15,8 +15,8 @@ from devtools.harness.cluster import free_port, wait_until
 from devtools.harness.mirror import NAME, VERSIONING, Site
 from devtools.harness.s3 import SECRET, S3Client
 from p2pfs import errors
-from p2pfs.core.meta.ledger import MIN_VERSION, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import MIN_VERSION, RowKey, Txn
 from tests.cluster.http.http_client import http_request
 from tests.cluster.trouble.intruder import FAR, RETENTION, SETTINGS, TAGS, Intruder, lifecycle, open_policy
 

@@ -18,10 +18,10 @@ from botocore.exceptions import ClientError
 
 from devtools.harness.cluster import NODE, Cluster, Node, clean_environment, free_port, run, short_path, wait_until
 from p2pfs import errors
+from p2pfs.backup.recovery_kit import Kit
 from p2pfs.config import ALL_OPTIONS, load, new_secret
-from p2pfs.core.recovery_kit import Kit
+from p2pfs.disks.datadir import write_atomically
 from p2pfs.net import certificates
-from p2pfs.store.datadir import write_atomically
 from tests.cluster.trouble.kit_machine import Machine
 from tests.cluster.trouble.lost_data_dir import WAIT_S, add_disks, command, lose_data_dir, pins, store
 from tests.sockets import issue_tls_files

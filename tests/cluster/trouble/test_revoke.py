@@ -13,11 +13,11 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol import wire
-from p2pfs.core.swim.member import Member, gossip_to_wire
+from p2pfs.cluster.swim.member import Member, gossip_to_wire
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.net import tls
 from p2pfs.net.client_connection import Connection, connect
+from p2pfs.protocol import wire
 
 BLOCK = CID.parse("bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq")
 

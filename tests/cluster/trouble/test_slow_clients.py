@@ -29,8 +29,8 @@ from devtools.harness.processes import process_tree
 from devtools.harness.s3 import S3Client, make_key
 from devtools.harness.slow_clients import Transfer, slow_relay, trickling
 from p2pfs import Client
+from p2pfs.base.fair_share import FACTOR
 from p2pfs.config import Config
-from p2pfs.core.fair_share import FACTOR
 from p2pfs.gateway.http.server import MAX_REQUESTS
 from p2pfs.net.server import control_slots
 

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.meta.pins import Pin
+from p2pfs.catalog.pins import Pin
+from p2pfs.formats.ipld.cid import CID
 
 
 class FakeCatalog:

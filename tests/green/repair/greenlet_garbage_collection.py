@@ -8,15 +8,15 @@ from typing import Any, cast
 
 import pytest
 
-from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
-from p2pfs.core.swim.membership import Member, Membership, SwimTiming
-from p2pfs.node.members.cluster_view import Cluster
-from p2pfs.node.members.handshake import Caller
-from p2pfs.node.members.peer_registry import Peers
-from p2pfs.node.repair import garbage_collection
-from p2pfs.node.repair.garbage_collection import GarbageCollector, GcResult
-from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
-from p2pfs.store.blocks.store_interface import BlockStat
+from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.cluster.handshake import Caller
+from p2pfs.cluster.peer_registry import Peers
+from p2pfs.cluster.swim.membership import Member, Membership, SwimTiming
+from p2pfs.disks.blocks.store_interface import BlockStat
+from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash
+from p2pfs.repair import garbage_collection
+from p2pfs.repair.garbage_collection import GarbageCollector, GcResult
+from p2pfs.repair.resync_queue import ZERO_AMOUNT, Amount
 
 
 def block(number: int) -> Multihash:

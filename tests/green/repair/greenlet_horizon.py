@@ -9,11 +9,11 @@ import pytest
 
 from p2pfs import green
 from p2pfs.config import load
-from p2pfs.core.repair.audit_schedule import AuditWork
-from p2pfs.node.repair import horizon
-from p2pfs.node.repair.backlog import Backlog
-from p2pfs.node.repair.horizon import Horizon
-from p2pfs.store import age_clock
+from p2pfs.disks import age_clock
+from p2pfs.repair import horizon
+from p2pfs.repair.audit.audit_schedule import AuditWork
+from p2pfs.repair.audit.backlog import Backlog
+from p2pfs.repair.horizon import Horizon
 from tests.green.world import ScriptedCluster
 
 DAY_S = 86400.0

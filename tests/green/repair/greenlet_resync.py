@@ -9,19 +9,19 @@ from typing import Any
 import pytest
 
 from p2pfs import errors, green
+from p2pfs.base.rate_limit import RateLimit
 from p2pfs.config import Config
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
-from p2pfs.core.protocol import wire
-from p2pfs.core.repair.live_block import LiveBlock
-from p2pfs.core.repair.rate_limit import RateLimit
-from p2pfs.node.repair import resync
-from p2pfs.node.repair.resync import Resync
-from p2pfs.node.repair.resync_queue import Amount
-from p2pfs.node.transfer.buffers import BufferPool
-from p2pfs.node.transfer.local_store import LocalStore
-from p2pfs.node.transfer.repair_pace import RepairPace
-from p2pfs.node.transfer.replicate import Replicas
+from p2pfs.content.replicate import Replicas
+from p2pfs.disks.buffers import BufferPool
+from p2pfs.disks.index.live_block import LiveBlock
+from p2pfs.disks.local_store import LocalStore
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
+from p2pfs.protocol import wire
+from p2pfs.repair import resync
+from p2pfs.repair.repair_pace import RepairPace
+from p2pfs.repair.resync import Resync
+from p2pfs.repair.resync_queue import Amount
 from tests.contract.memory_store import MemoryStore
 
 DATA = b"a block"

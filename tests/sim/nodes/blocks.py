@@ -5,11 +5,11 @@ import random
 import time
 
 from devtools.sim.cluster import DAY_S
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.store import layout
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.index.block_index import Entry
-from p2pfs.store.index.places import Packed
+from p2pfs.disks import layout
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.index.block_index import Entry
+from p2pfs.disks.index.places import Packed
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
 
 def path_of(drive, block):

@@ -4,8 +4,8 @@ import contextlib
 
 from devtools.sim.cluster import until
 from devtools.sim.gate import Gate
-from p2pfs.core.meta.ledger import Row, RowKey, Txn
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import Row, RowKey, Txn
 from tests.sim.nodes.clusters import await_healthy, boot, gauge, restart, start, stop
 
 SSE = {"x-amz-server-side-encryption": "AES256"}

@@ -5,12 +5,12 @@ import time
 
 from devtools.sim.cluster import DAY_S, until
 from devtools.sim.histories import await_members, converge, start_cluster
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import IDENTITY, multihash
-from p2pfs.core.meta import hlc
-from p2pfs.core.meta.pins import Pin
-from p2pfs.node.meta.anti_entropy import AntiEntropy
-from p2pfs.node.repair.audit import Audit
+from p2pfs.catalog.anti_entropy import AntiEntropy
+from p2pfs.catalog.pins import Pin
+from p2pfs.cluster import hlc
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import IDENTITY, multihash
+from p2pfs.repair.audit.audit import Audit
 from tests.sim.nodes.clusters import names
 
 

@@ -17,7 +17,7 @@ from devtools.sim.cluster import HOUR_S, MINUTE_S, Cluster, pass_time, until
 from devtools.sim.drives import DRIVES
 from devtools.sim.loop import LOOP, in_background
 from p2pfs import errors, metrics
-from p2pfs.core.ipld.multihash import SHA2_256, multihash, shard_of
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash, shard_of
 
 LEAF_BYTES = 256 * 1024
 ONE_COPY = {"cluster__replicas": "1", "cluster__write_quorum": "1"}

@@ -12,7 +12,7 @@ import pytest
 from devtools.sim.cluster import until
 from devtools.sim.server import ROOT
 from p2pfs import errors
-from p2pfs.store.metadata_copy.disk_copy import JOURNALS, read_manifests
+from p2pfs.metadata_copy.disk_copy import JOURNALS, read_manifests
 
 
 def holders(machine):

@@ -5,15 +5,17 @@ import collections
 import gevent
 
 from devtools.sim.cluster import until
-from p2pfs.core.repair.audit_schedule import AuditWork
+from p2pfs.disks.blocks import disk_store
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.blocks.listing import Listing
+from p2pfs.disks.index import live_index
+from p2pfs.disks.index.block_index import BlockIndex
+from p2pfs.disks.index.stripe_index import StripeIndex
 from p2pfs.gateway.s3.handlers import multipart
-from p2pfs.node.repair import audit, live_set
-from p2pfs.node.scrub.scrub import Scrub
-from p2pfs.store.blocks import disk_store, live_index
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.blocks.listing import Listing
-from p2pfs.store.index.block_index import BlockIndex
-from p2pfs.store.index.stripe_index import StripeIndex
+from p2pfs.repair.audit import audit
+from p2pfs.repair.audit.audit_schedule import AuditWork
+from p2pfs.repair.mark import live_set
+from p2pfs.repair.scrub.scrub import Scrub
 from tests.sim.nodes.buckets import with_bucket
 
 

@@ -8,7 +8,7 @@ from devtools.sim.cluster import Cluster
 from devtools.sim.loop import LOOP
 from devtools.sim.machines import S3_PORT
 from p2pfs import Client
-from p2pfs.core.meta.ledger import RowKey, value_of
+from p2pfs.ledger.rows import RowKey, value_of
 from tests.sim.nodes.buckets import change, rows
 
 

@@ -10,10 +10,10 @@ from devtools.sim.cluster import HOUR_S, until
 from devtools.sim.gate import Gate, before
 from devtools.sim.histories import start_cluster
 from p2pfs import errors, metrics
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import shard_of
-from p2pfs.core.repair.audit_schedule import RETRY_S
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import shard_of
 from p2pfs.node.status.gauges import refresh_gauges
+from p2pfs.repair.audit.audit_schedule import RETRY_S
 from tests.sim.nodes.blocks import delete, flip_bit, plant_block, plant_garbage
 from tests.sim.nodes.catalogs import catalog_of, plant, record
 from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaves, read, start, store, verdict

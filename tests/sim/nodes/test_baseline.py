@@ -10,10 +10,10 @@ import pytest
 from devtools.harness.dense import SHARD, dense_leaf
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.gate import Gate
-from p2pfs.core.repair.audit_schedule import BASELINE_S
-from p2pfs.node.disks.disk_manager import DiskManager
-from p2pfs.node.repair.resync import Resync
-from p2pfs.node.repair.stripe_repair import StripeRepair
+from p2pfs.repair.audit.audit_schedule import BASELINE_S
+from p2pfs.repair.disks.disk_manager import DiskManager
+from p2pfs.repair.resync import Resync
+from p2pfs.repair.stripes.stripe_repair import StripeRepair
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import put
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins

@@ -9,7 +9,7 @@ from devtools.sim.histories import History, converge, forget, start_cluster
 from devtools.sim.loop import in_background
 from devtools.sim.network import NETWORK
 from p2pfs import errors
-from p2pfs.node.meta import replicated_catalog
+from p2pfs.catalog import replicated_catalog
 from tests.sim.nodes.catalogs import catalog_of, compare, plant, record
 from tests.sim.nodes.clusters import names, store
 

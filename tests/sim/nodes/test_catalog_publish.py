@@ -9,8 +9,8 @@ from devtools.sim.cluster import DAY_S, MINUTE_S, until
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from p2pfs import errors
-from p2pfs.core.meta import hlc
-from p2pfs.node.meta.replicated_catalog import ATTEMPTS
+from p2pfs.catalog.replicated_catalog import ATTEMPTS
+from p2pfs.cluster import hlc
 from tests.sim.nodes.catalogs import agreed_names, catalog_of, plant, record, start_passive
 from tests.sim.nodes.clusters import names, store
 

@@ -9,8 +9,8 @@ import pytest
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.gate import before
 from devtools.sim.histories import await_members, converge, forget, start_cluster
+from p2pfs.catalog.catalog_dump import read_snapshot
 from p2pfs.node.handlers.content import store
-from p2pfs.store.meta.catalog_dump import read_snapshot
 from tests.sim.nodes.catalogs import agreed_names, apart, catalog_of, compare, plant, purge, record, start_passive
 from tests.sim.nodes.clusters import boot, names, pin, restart, stop, watch_log
 

@@ -8,16 +8,16 @@ import pytest
 from devtools.sim.cluster import DAY_S, until
 from devtools.sim.gate import Gate
 from devtools.sim.histories import compare_all, start_cluster
+from p2pfs.catalog import anti_entropy, snapshot
+from p2pfs.catalog.catalog_dump import read_snapshot
 from p2pfs.node.handlers.peers import catalog as handlers
-from p2pfs.node.meta import anti_entropy, catalog_snapshot
-from p2pfs.store.meta.catalog_dump import read_snapshot
 from tests.sim.nodes.catalogs import catalog_of, compare, plant, record
 from tests.sim.nodes.clusters import requests
 
 
 def start(folder, size=2):
     """Return nodes that have 50 records, and last an empty one. A page has ten records."""
-    catalog_snapshot.MIN_RECORDS = catalog_snapshot.PAGE_RECORDS = 10
+    snapshot.MIN_RECORDS = snapshot.PAGE_RECORDS = 10
     cluster = start_cluster(folder, size, 1)
     pins = [record(
         "aé\U0001f600\uffff"[number % 4] + str(number), 60 - number, b"%d" % (number % 7), removed=number % 5 == 0,
@@ -73,7 +73,7 @@ def test_concurrent_syncs_of_a_new_node_load_one_snapshot(folder):
 
 def test_pages_are_limited_in_bytes(folder):
     (a, new), _ = start(folder)
-    handlers.BATCH, catalog_snapshot.PAGE_BYTES = 5, 1
+    handlers.BATCH, snapshot.PAGE_BYTES = 5, 1
     assert not compare(new, a) and pages_and_partitions() == (11, 0)
 
 
@@ -115,7 +115,7 @@ def test_anti_entropy_replaces_a_faulty_snapshot(folder, fault):
     (a, new), pins = start(folder)
     rows = {"repeats": pins[:1], "too many": pins[:11], "invalid": [pins[0]._replace(replicas=0)], "ends early": []}
     catalog_of(a).records_after = lambda *_: rows[fault]
-    for _ in range(0 if fault == "ends early" else catalog_snapshot.MAX_FAILURES):
+    for _ in range(0 if fault == "ends early" else snapshot.MAX_FAILURES):
         assert compare(new, a) and not has_watermark(new) and loaded(new) <= 1
     assert not compare(new, a)
     del catalog_of(a).records_after
@@ -150,7 +150,7 @@ def test_the_load_outlasts_the_time_limit_of_a_sync(folder):
     (a, new), _ = start(folder)
     anti_entropy.COMPARE_S = 0.5
     a.services.anti_entropy.sync_all = lambda *_: {"b": "left out"}  # the audit of `a` would compare partitions
-    for number in range(1, 1 + catalog_snapshot.MAX_FAILURES):
+    for number in range(1, 1 + snapshot.MAX_FAILURES):
         at_page(a, number, lambda: time.sleep(1))
     assert "still loading" in compare(new, a) and not has_watermark(new)
     until(lambda: has_watermark(new), "it has gone on by itself")

@@ -7,9 +7,9 @@ import gevent
 
 from devtools.sim.cluster import DAY_S, pass_time, until
 from devtools.sim.histories import compare_all, start_cluster
-from p2pfs.core.meta.pins import partition_of
+from p2pfs.catalog import anti_entropy
+from p2pfs.catalog.pins import partition_of
 from p2pfs.net.server import Session
-from p2pfs.node.meta import anti_entropy
 from tests.sim.nodes.catalogs import agreed_names, apart, catalog_of, compare, plant, purge, record, start_passive
 from tests.sim.nodes.clusters import kill, names, pin, requests
 

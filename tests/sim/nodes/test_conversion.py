@@ -9,10 +9,10 @@ import pytest
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.delays import DELAYS
 from devtools.sim.gate import Gate, before
+from p2pfs.content.upload import Upload
+from p2pfs.conversion.pending_records import PendingRecords
 from p2pfs.node.conversion import worker
-from p2pfs.node.meta.pending_records import PendingRecords
-from p2pfs.node.repair.resync import Resync
-from p2pfs.node.upload import Upload
+from p2pfs.repair.resync import Resync
 from tests.sim.nodes.clusters import audit_all, leaves, names, promise, read, start, store, survival
 
 COPIES = {"2": 12, "3": 18, "2+1": 3 * 3 + 2, "3+1": 3 * 4 + 2, "2+2": 3 * 4 + 3, "3+2": 3 * 5 + 3, "4+2": 2 * 6 + 3}

@@ -10,14 +10,14 @@ from devtools.sim import threads
 from devtools.sim.cluster import until
 from devtools.sim.gate import Gate
 from p2pfs import errors
-from p2pfs.core.placement import SHARDS
-from p2pfs.node.disks import disk_manager
-from p2pfs.node.disks.block_mover import BlockMover
-from p2pfs.node.disks.disk_manager import DiskManager
-from p2pfs.store import dirty_blocks
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.disks import rebalance
-from p2pfs.store.disks.rebalance import Rebalancer
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.index import dirty_blocks
+from p2pfs.disks.set import rebalance
+from p2pfs.disks.set.rebalance import Rebalancer
+from p2pfs.formats.placement import SHARDS
+from p2pfs.repair.disks import disk_manager
+from p2pfs.repair.disks.block_mover import BlockMover
+from p2pfs.repair.disks.disk_manager import DiskManager
 from tests.sim.nodes.clusters import start, store, store_files, verdict
 
 

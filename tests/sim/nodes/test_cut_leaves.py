@@ -11,17 +11,17 @@ import pytest
 from devtools.sim.cluster import Cluster, until
 from devtools.sim.loop import in_background
 from p2pfs import errors
-from p2pfs.core.ipld import car
-from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.swim.membership import Membership
+from p2pfs.cluster.swim.membership import Membership
+from p2pfs.content.stripes import components
+from p2pfs.content.stripes.batch_ingest import CutBatch
+from p2pfs.content.stripes.map_loader import MapLoader
+from p2pfs.disks.set.mounted_disk import Disk
+from p2pfs.formats.ipld import car
+from p2pfs.formats.ipld.balanced import BalancedLayout, DagLink
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.import_profile import profile
+from p2pfs.formats.redundancy import Redundancy
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.stripes import components
-from p2pfs.node.stripes.batch_ingest import CutBatch
-from p2pfs.node.stripes.map_loader import MapLoader
-from p2pfs.store.disks.mounted_disk import Disk
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import (
     Moves,

@@ -5,8 +5,8 @@ import pytest
 
 from devtools.harness.dense import SHARD, dense_leaf
 from devtools.sim.cluster import HOUR_S, MINUTE_S, Cluster, pass_time, until
-from p2pfs.core.ipld.multihash import shard_of
-from p2pfs.node.repair import disk_diff
+from p2pfs.formats.ipld.multihash import shard_of
+from p2pfs.repair.audit import disk_diff
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import put
 from tests.sim.nodes.clusters import (

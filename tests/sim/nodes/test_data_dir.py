@@ -10,9 +10,9 @@ import pytest
 from devtools.harness.s3 import make_key
 from devtools.sim.cluster import until
 from p2pfs import errors
-from p2pfs.store.meta import ledger_recovery
-from p2pfs.store.metadata_copy.disk_copy import FOLDER
-from p2pfs.store.metadata_copy.position import STARTS_FILE
+from p2pfs.ledger.storage import ledger_recovery
+from p2pfs.metadata_copy.disk_copy import FOLDER
+from p2pfs.metadata_copy.position import STARTS_FILE
 from tests.sim.nodes.buckets import get, has_objects, put, with_bucket
 from tests.sim.nodes.clusters import (
     advised,

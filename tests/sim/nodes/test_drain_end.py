@@ -12,8 +12,8 @@ from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from devtools.sim.network import NETWORK
 from p2pfs import errors
-from p2pfs.node.repair.live_set import LiveSet
-from p2pfs.node.stripes.components import StripeStore
+from p2pfs.content.stripes.components import StripeStore
+from p2pfs.repair.mark.live_set import LiveSet
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins

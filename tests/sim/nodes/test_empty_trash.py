@@ -8,8 +8,8 @@ import pytest
 from devtools.sim.cluster import HOUR_S, pass_time, until
 from devtools.sim.gate import before
 from p2pfs import errors
-from p2pfs.core.ipld import car
-from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.formats.ipld import car
+from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.handlers import multipart
 from p2pfs.node.handlers.buckets.snapshot import SnapshotBuilder

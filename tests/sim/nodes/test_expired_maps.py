@@ -8,10 +8,10 @@ import pytest
 from devtools.sim.census import Losses
 from devtools.sim.cluster import DAY_S, HOUR_S, Cluster, pass_time, until
 from devtools.sim.gate import Gate
-from p2pfs.core.stripes import stripe_map
-from p2pfs.node.disks.disk_manager import DiskManager
-from p2pfs.node.repair.resync import Resync
-from p2pfs.node.repair.stripe_mover import StripeMover
+from p2pfs.formats.stripes import stripe_map
+from p2pfs.repair.disks.disk_manager import DiskManager
+from p2pfs.repair.resync import Resync
+from p2pfs.repair.stripes.stripe_mover import StripeMover
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import put, with_bucket
 from tests.sim.nodes.clusters import LEAF_BYTES, block_of, boot, leaves, read, stop, store, survival

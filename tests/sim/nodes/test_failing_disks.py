@@ -7,9 +7,9 @@ import pytest
 from devtools.sim import threads
 from devtools.sim.cluster import HOUR_S, pass_time, until
 from p2pfs import errors
-from p2pfs.core.status.alerts import Condition
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.disks.failing_disks import FILE, MIN_DAMAGED
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.set.failing_disks import FILE, MIN_DAMAGED
+from p2pfs.health.alerts import Condition
 from tests.sim.nodes.blocks import flip_bit
 from tests.sim.nodes.clusters import (
     await_healthy,

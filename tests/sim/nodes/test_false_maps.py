@@ -8,16 +8,16 @@ import pytest
 
 from devtools.sim.cluster import Cluster, pass_time
 from p2pfs import errors
-from p2pfs.core.ipld import car
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.stripes import pieces, stripe_map
-from p2pfs.core.stripes.stripe import Stripe
+from p2pfs.content.stripes import codec
+from p2pfs.content.stripes.find_blocks import find_blocks
+from p2pfs.content.stripes.local_stripes import KEEP_S, MAX_STRIPES_PER_LEAF
+from p2pfs.content.stripes.map_loader import MapLoader
+from p2pfs.formats.ipld import car
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes import pieces, stripe_map
+from p2pfs.formats.stripes.stripe import Stripe
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.stripes import codec
-from p2pfs.node.stripes.find_blocks import find_blocks
-from p2pfs.node.stripes.local_stripes import KEEP_S, MAX_STRIPES_PER_LEAF
-from p2pfs.node.stripes.map_loader import MapLoader
 from tests.sim.nodes.clusters import block_of, collect, leaves, read, start, stop, store, stored, stripes_of, verdict
 from tests.sim.nodes.uploads import write_without_row
 

@@ -24,7 +24,7 @@ from tests.sim.nodes.clusters import (
     store,
     verdict,
 )
-from tests.unit.store.blocks.old_log import write_log
+from tests.unit.disks.blocks.old_log import write_log
 
 
 def reinstall(machine):

@@ -4,7 +4,7 @@ import gevent
 import pytest
 
 from devtools.sim.gate import Gate
-from p2pfs.node.repair import live_set
+from p2pfs.repair.mark import live_set
 from tests.sim.nodes.clusters import await_healthy, leaves, reasons, start, store, survival, verdict
 
 

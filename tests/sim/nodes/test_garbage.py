@@ -9,7 +9,7 @@ import pytest
 
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from p2pfs import errors
-from p2pfs.core.ipld import car
+from p2pfs.formats.ipld import car
 from tests.sim.nodes.blocks import delete, make_old, path_of, plant_garbage
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,

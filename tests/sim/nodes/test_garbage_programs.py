@@ -17,9 +17,9 @@ import pytest
 from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.loop import LOOP, in_background
 from p2pfs import errors
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from tests.sim.nodes.clusters import PausingSource, layout, leaves, names, read, start, state
 
 FILES = {"leaf": "", "ab": "xab", "ac": "ayc", "bca": "bcaz"}

@@ -6,8 +6,8 @@ import pytest
 
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.disks.rebalance import Rebalancer
+from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.set.rebalance import Rebalancer
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import LEAF_BYTES, leaves, requests, start, store
 

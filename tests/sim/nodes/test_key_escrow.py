@@ -8,11 +8,10 @@ import pytest
 from devtools.harness.mirror import NAME
 from devtools.sim.cluster import DAY_S, pass_time, until
 from p2pfs import errors
-from p2pfs.core import recovery_kit
-from p2pfs.core.master_keys import escrow, registry
-from p2pfs.core.master_keys.escrow import recovery_key
-from p2pfs.core.meta.ledger import value_of
-from p2pfs.store import master_key_file
+from p2pfs.backup import recovery_kit
+from p2pfs.buckets.master_keys import escrow, master_key_file, registry
+from p2pfs.buckets.master_keys.escrow import recovery_key
+from p2pfs.ledger.rows import value_of
 from tests.sim.nodes.buckets import SSE, change, get, put, rows, with_bucket
 from tests.sim.nodes.clusters import await_healthy, await_problem, reasons, restart, verdict
 from tests.sim.nodes.data_dirs import recover

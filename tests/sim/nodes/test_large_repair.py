@@ -10,13 +10,13 @@ from devtools.sim import threads
 from devtools.sim.cluster import HOUR_S, pass_time, until
 from devtools.sim.gate import Gate
 from devtools.sim.loop import LOOP
-from p2pfs.node.disks.disk_manager import DiskManager
+from p2pfs.disks.blocks.blockfile import NewFile
+from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.node.handlers.admin import forget_revoke
-from p2pfs.node.repair import resync, resync_queue
-from p2pfs.node.repair.disk_diff import DiskDiff
-from p2pfs.node.repair.live_set import LiveSet
-from p2pfs.store.blocks.blockfile import NewFile
-from p2pfs.store.blocks.disk_store import DiskStore
+from p2pfs.repair import resync, resync_queue
+from p2pfs.repair.audit.disk_diff import DiskDiff
+from p2pfs.repair.disks.disk_manager import DiskManager
+from p2pfs.repair.mark.live_set import LiveSet
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import put
 from tests.sim.nodes.clusters import (

@@ -12,15 +12,15 @@ from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import LOOP, in_background
 from p2pfs import errors
+from p2pfs.catalog import reader
 from p2pfs.client.upload.send import link_object
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.ledger import Txn
+from p2pfs.content.stripes.coded_ingest import CodedIngest
+from p2pfs.content.upload import Upload
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.rows import Txn
 from p2pfs.node.handlers.buckets.snapshot import SnapshotBuilder
-from p2pfs.node.stripes.coded_ingest import CodedIngest
-from p2pfs.node.upload import Upload
-from p2pfs.store.meta import catalog_reader
 from tests.sim.nodes.blocks import delete, plant_garbage
 from tests.sim.nodes.buckets import put, with_bucket
 from tests.sim.nodes.clusters import (
@@ -402,12 +402,12 @@ def test_a_pin_whose_sync_has_failed_is_not_collected_while_a_crash_could_bring_
             raise error
 
     cluster, a, _ = one_machine(folder, **SHORT)
-    transaction, catalog_reader.transaction = catalog_reader.transaction, unsynced
+    transaction, reader.transaction = reader.transaction, unsynced
     with pytest.raises(errors.NoSpace):
         store(a, b"in doubt")
     gevent.sleep(60)
     assert "catalog" in a.cli("--json", "gc", code=None).json["held_up"] and stored(cluster)
-    catalog_reader.transaction = transaction
+    reader.transaction = transaction
     a.cli("gc")
     assert not stored(cluster)
 

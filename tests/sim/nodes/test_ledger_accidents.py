@@ -7,9 +7,9 @@ import sqlite3
 
 from devtools.harness.s3 import make_key
 from devtools.sim.cluster import until
-from p2pfs.core.meta.ledger import RowKey
-from p2pfs.core.meta.ledger_dump import DIGEST_MASK, checksum
-from p2pfs.store.meta.ledger_schema import with_checksum
+from p2pfs.ledger.rows import RowKey
+from p2pfs.ledger.storage.ledger_dump import DIGEST_MASK, checksum
+from p2pfs.ledger.storage.ledger_schema import with_checksum
 from tests.sim.nodes.buckets import body, by_role, change, get, has_objects, prepare_fork, put, with_bucket
 from tests.sim.nodes.clusters import (
     await_healthy,

@@ -8,10 +8,10 @@ import pytest
 
 from devtools.sim.gate import before
 from p2pfs import errors
-from p2pfs.core.meta.ledger import Txn
+from p2pfs.content.ingest import Ingest
+from p2pfs.content.upload import Batch, Upload
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.node.upload import Batch, Upload
+from p2pfs.ledger.rows import Txn
 from tests.sim.nodes.clusters import ONE_COPY, Moves, await_disk, leaves, read, start, store
 from tests.sim.nodes.uploads import KEY, WRITES
 

@@ -9,12 +9,12 @@ import pytest
 from devtools.sim.cluster import until
 from devtools.sim.gate import Gate
 from devtools.sim.loop import LOOP, in_background
-from p2pfs.store.disks.mounted_disk import HUNG_S, Disk
-from p2pfs.store.disks.registry import ACTIVE
-from p2pfs.store.meta.ledger_journal import LedgerJournal
-from p2pfs.store.metadata_copy import copier
-from p2pfs.store.metadata_copy.disk_copy import FOLDER, MetadataCopy
-from p2pfs.store.metadata_copy.restore import find_copies, stored_settings
+from p2pfs.disks.set.mounted_disk import HUNG_S, Disk
+from p2pfs.disks.set.registry import ACTIVE
+from p2pfs.ledger.storage.ledger_journal import LedgerJournal
+from p2pfs.metadata_copy import copier
+from p2pfs.metadata_copy.disk_copy import FOLDER, MetadataCopy
+from p2pfs.metadata_copy.restore import find_copies, stored_settings
 from tests.sim.nodes.buckets import get, put, with_bucket
 from tests.sim.nodes.clusters import ONE_COPY, await_healthy, await_problem, pin, pins, start, stop, verdict
 from tests.sim.nodes.data_dirs import await_copies, recover, restore_as_told

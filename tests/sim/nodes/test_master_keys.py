@@ -6,9 +6,8 @@ import os
 import gevent
 
 from devtools.sim.cluster import DAY_S, pass_time, until
-from p2pfs.core.master_keys import key_text, registry
-from p2pfs.core.meta.ledger import value_of
-from p2pfs.store import master_key_file
+from p2pfs.buckets.master_keys import key_text, master_key_file, registry
+from p2pfs.ledger.rows import value_of
 from tests.sim.nodes.buckets import SSE, change, get, prepare_fork, put, rows, with_bucket
 from tests.sim.nodes.clusters import ONE_COPY, await_healthy, await_problem, start, stop
 from tests.sim.nodes.own_ca import own_ca

@@ -13,10 +13,10 @@ from devtools.sim.loop import LOOP
 from devtools.sim.machines import MIB
 from devtools.sim.network import NETWORK
 from p2pfs import errors
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.content.reading.reader import Reader
+from p2pfs.ledger.rows import RowKey
+from p2pfs.ledger.storage.writer import Ledger
 from p2pfs.node.mirror import cluster_source, feed, promotion
-from p2pfs.node.reading.reader import Reader
-from p2pfs.store.meta.ledger_writer import Ledger
 from tests.sim.nodes.buckets import change
 from tests.sim.nodes.clusters import LEAF_BYTES, leaves, read, stop, store
 from tests.sim.nodes.mirrors import Site

@@ -4,8 +4,8 @@ import re
 
 from devtools.harness.s3 import make_key
 from devtools.sim.cluster import until
-from p2pfs.core.repair.shard_states import HEALTHY
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.repair.audit.shard_states import HEALTHY
 from tests.sim.nodes.clusters import (
     await_healthy,
     gauge,

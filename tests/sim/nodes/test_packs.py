@@ -13,9 +13,9 @@ import pytest
 
 from devtools.sim.cluster import Cluster, until
 from devtools.sim.drives import DRIVES
-from p2pfs.store.disks import rebalance
-from p2pfs.store.packs import pack_format
-from p2pfs.store.packs.compaction import Compaction
+from p2pfs.disks.packs import pack_format
+from p2pfs.disks.packs.compaction import Compaction
+from p2pfs.disks.set import rebalance
 from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop, store_files
 
 

@@ -6,8 +6,8 @@ import pytest
 from devtools.sim.cluster import HOUR_S, until
 from devtools.sim.gate import before
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.content.ingest import Ingest
+from p2pfs.formats.ipld.cid import CID, RAW
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import blocks_of, kill, layout, leaves, names, start, store
 

@@ -5,7 +5,7 @@ from urllib.parse import urlsplit
 import gevent
 
 from devtools.harness.s3 import send
-from p2pfs.node.stripes import map_loader
+from p2pfs.content.stripes import map_loader
 from tests.sim.nodes.buckets import SSE, put, with_bucket
 from tests.sim.nodes.clusters import LEAF_BYTES, leaves, restart
 

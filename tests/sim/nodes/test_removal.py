@@ -11,13 +11,13 @@ from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, Cluster, pass_time, un
 from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
-from p2pfs.core.ipld.multihash import matches
-from p2pfs.core.placement import Candidate, Placement
-from p2pfs.core.repair.live_block import Proposal
-from p2pfs.core.repair.removal import Hold
+from p2pfs.disks.index.live_block import Proposal
+from p2pfs.formats.ipld.multihash import matches
+from p2pfs.formats.placement import Candidate, Placement
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.node.mark.walk import MarkCache
-from p2pfs.node.repair import live_set
+from p2pfs.repair.mark import live_set
+from p2pfs.repair.mark.walk import MarkCache
+from p2pfs.repair.removal import Hold
 from tests.sim.nodes.blocks import flip_bit
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins

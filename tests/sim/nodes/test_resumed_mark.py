@@ -5,8 +5,8 @@ import pytest
 
 from devtools.sim.cluster import DAY_S, pass_time, until
 from devtools.sim.gate import Gate
-from p2pfs.node.mark import walk
-from p2pfs.node.mark.mark import Marker
+from p2pfs.repair.mark import walk
+from p2pfs.repair.mark.mark import Marker
 from tests.sim.nodes.blocks import make_old
 from tests.sim.nodes.buckets import body, has_objects, put
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins

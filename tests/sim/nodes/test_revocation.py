@@ -12,10 +12,10 @@ from devtools.harness.mirror import NAME
 from devtools.sim.cluster import until
 from devtools.sim.safeguards import Safeguard
 from p2pfs import errors
-from p2pfs.node.keys import revocations
-from p2pfs.node.meta.raft_node import RaftNode
+from p2pfs.access import revoker
+from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.node.mirror.view import as_of_text
-from p2pfs.store.meta.dead_links import LINKS
+from p2pfs.shares.dead_links import LINKS
 from tests.sim.nodes.access import KINDS, NotAcknowledged, http, log_in, removed_key, three_nodes
 from tests.sim.nodes.buckets import by_role, put
 from tests.sim.nodes.clusters import await_healthy, boot, stop, store
@@ -123,11 +123,11 @@ def test_nothing_works_after_its_end(folder, seed):
 
 
 SAFEGUARDS = {
-    "recall": ("node.keys.revocations", "        self._outdate_caches()\n", ""),
-    "expiry": ("node.keys.revocations", "(left_s := expiry_s - since_boot_s()) > 0", "left_s := 0"),
+    "recall": ("access.revoker", "        self._outdate_caches()\n", ""),
+    "expiry": ("access.revoker", "(left_s := expiry_s - since_boot_s()) > 0", "left_s := 0"),
     "doubt": ("gateway.common.authentication", "principal.doubt and not is_for_status", "False"),
-    "logout": ("node.keys.revocations", "self._has_row(logout_key(cookie, expires))", "False"),
-    "links": ("store.meta.dead_links", "if self._index else ()", "if False else ()"),
+    "logout": ("access.revoker", "self._has_row(logout_key(cookie, expires))", "False"),
+    "links": ("shares.dead_links", "if not self._index:", "if True:"),
 }
 
 
@@ -306,10 +306,10 @@ def test_a_node_without_a_complete_ledger_ends_links_too(folder, monkeypatch):
 
 def test_logouts_cannot_fill_the_ledger(folder, monkeypatch):
     (a,) = three_nodes(folder, 1)
-    monkeypatch.setattr(revocations, "MAX_LOGOUTS", 2)
+    monkeypatch.setattr(revoker, "MAX_LOGOUTS", 2)
     token = a.ask("token", role="read", expires_s=3600).token
     *earlier, last = (log_in(a, token=token) for _ in range(3))
     assert [http(a, "POST", "/logout", Cookie=cookie).status for cookie in earlier] == [303, 303]
     assert b"too many logouts" in http(a, "POST", "/logout", Cookie=last).body
-    monkeypatch.setattr(revocations, "KEPT_AFTER_EXPIRY_S", -86400)
+    monkeypatch.setattr(revoker, "KEPT_AFTER_EXPIRY_S", -86400)
     assert http(a, "POST", "/logout", Cookie=last).status == 303

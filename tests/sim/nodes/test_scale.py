@@ -8,11 +8,12 @@ import pytest
 from devtools.harness.dense import dense_leaf
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate
+from p2pfs.catalog import replicated_catalog
+from p2pfs.disks.blocks.crash_recovery import Recovery
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.node.meta import replicated_catalog
-from p2pfs.node.repair import audit, live_set, passes
-from p2pfs.store.blocks.crash_recovery import Recovery
-from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.ledger.storage.reader import LedgerReader
+from p2pfs.repair.audit import audit, passes
+from p2pfs.repair.mark import live_set
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import get, prepare_fork, put, with_bucket
 from tests.sim.nodes.clusters import (

@@ -11,8 +11,8 @@ from devtools.sim import threads
 from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.drives import DRIVES
 from devtools.sim.loop import LOOP, in_background
-from p2pfs.store.blocks.disk_store import DiskStore
-from p2pfs.store.meta.members_file import load_members
+from p2pfs.cluster.members_file import load_members
+from p2pfs.disks.blocks.disk_store import DiskStore
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,
     await_disk,

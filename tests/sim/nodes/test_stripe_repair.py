@@ -11,8 +11,8 @@ from devtools.sim.cluster import HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.delays import DELAYS
 from devtools.sim.gate import Gate
 from devtools.sim.loop import in_background
-from p2pfs.core.placement import Candidate, Placement
-from p2pfs.core.repair.live_block import Proposal
+from p2pfs.disks.index.live_block import Proposal
+from p2pfs.formats.placement import Candidate, Placement
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,

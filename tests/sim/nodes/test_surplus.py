@@ -10,7 +10,7 @@ from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, pass_time, until
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
 from p2pfs import errors
-from p2pfs.node.repair import live_set
+from p2pfs.repair.mark import live_set
 from tests.sim.nodes.clusters import LEAF_BYTES, block_of, leaf_on, leaves, promise, start, store
 
 

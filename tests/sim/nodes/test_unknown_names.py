@@ -8,7 +8,7 @@ import pytest
 
 from devtools.sim.cluster import DAY_S, pass_time, until
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.cid import CID, RAW
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import put, with_bucket
 from tests.sim.nodes.catalogs import plant, record, start_passive

@@ -6,8 +6,8 @@ from devtools.sim import threads
 from devtools.sim.cluster import until
 from devtools.sim.loop import LOOP, in_background
 from devtools.sim.network import NETWORK
-from p2pfs.core.meta.ledger import RowKey
-from p2pfs.store.meta.raft_storage import RaftStorage
+from p2pfs.ledger.rows import RowKey
+from p2pfs.ledger.storage.raft_storage import RaftStorage
 from tests.sim.nodes.buckets import by_role, change, has_objects, leader, put, rows, with_bucket
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,

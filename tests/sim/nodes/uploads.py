@@ -4,11 +4,11 @@ import contextlib
 
 import gevent
 
-from p2pfs.core.buckets.rows import OBJECT, Object
-from p2pfs.core.meta.ledger import RowKey, Txn
-from p2pfs.core.protocol import object_batch
-from p2pfs.core.protocol.uploads import SmallPut, UploadRequest
+from p2pfs.buckets.rows import OBJECT, Object
+from p2pfs.buckets.uploads import SmallPut, UploadRequest
 from p2pfs.gateway.buckets.object_upload import SmallObjects
+from p2pfs.ledger.rows import RowKey, Txn
+from p2pfs.protocol import object_batch
 from tests.sim.nodes.clusters import (
     leaves,
 )

@@ -21,7 +21,7 @@ from p2pfs import errors
 from p2pfs.cli import main, usage, usage_errors
 from p2pfs.cli.run_command import COMMANDS
 from p2pfs.client import part_files
-from p2pfs.core.protocol import wire
+from p2pfs.protocol import wire
 from tests.unit.cli.runner import CLI, ROOT, WAIT_S, Runner, on_terminal
 from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink
 

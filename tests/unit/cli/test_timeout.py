@@ -12,7 +12,7 @@ import threading
 import pytest
 
 from p2pfs import Client, errors
-from p2pfs.core.protocol import wire
+from p2pfs.protocol import wire
 from tests.unit.cli.runner import WAIT_S, Runner
 from tests.unit.client.fake_node import ClientClosed, FakeConnection, FakeNode, random_bytes
 

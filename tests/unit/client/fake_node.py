@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.ipld import dagpb, unixfs
-from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.protocol import block_batch, wire
+from p2pfs.formats.ipld import dagpb, unixfs
+from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.protocol import block_batch, wire
 from tests.unit.client import fake_maintenance
 
 WAIT_S = 60.0

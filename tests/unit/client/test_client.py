@@ -19,7 +19,7 @@ import pytest
 from p2pfs import Client, config, errors
 from p2pfs.client import part_files
 from p2pfs.client.rpc import connection_pool
-from p2pfs.core.protocol import wire
+from p2pfs.protocol import wire
 from tests.unit.client.fake_node import ClientClosed, FakeConnection, FakeNode, Symlink, random_bytes, read_tree
 
 MIB = 1024 * 1024

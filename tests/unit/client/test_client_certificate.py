@@ -9,8 +9,8 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.client import Client
-from p2pfs.core.protocol import wire
 from p2pfs.net import certificates
+from p2pfs.protocol import wire
 from tests.unit.cli.runner import Runner
 from tests.unit.client.fake_node import FakeConnection, FakeNode
 

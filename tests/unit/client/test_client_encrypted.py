@@ -20,11 +20,11 @@ from p2pfs.client.encryption_secrets import Settings, read_key_file, read_settin
 from p2pfs.client.thread_map import map_ordered
 from p2pfs.client.upload import encrypt as upload_encrypt
 from p2pfs.client.upload.encrypt import FileEncryptor
-from p2pfs.core.protocol import wire
-from p2pfs.crypt import directory_index, keys, segments
-from p2pfs.crypt.directory_index import IndexRow
-from p2pfs.crypt.links import EncryptedLink
-from p2pfs.crypt.segments import SEGMENT_BYTES, Cipher
+from p2pfs.formats.crypt import directory_index, keys, segments
+from p2pfs.formats.crypt.directory_index import IndexRow
+from p2pfs.formats.crypt.links import EncryptedLink
+from p2pfs.formats.crypt.segments import SEGMENT_BYTES, Cipher
+from p2pfs.protocol import wire
 from tests.unit.cli.runner import Runner
 from tests.unit.client.fake_node import FakeConnection, FakeNode
 

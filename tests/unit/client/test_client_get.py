@@ -20,7 +20,7 @@ from hypothesis import strategies as st
 from p2pfs import CID, Client, errors
 from p2pfs.client import part_files
 from p2pfs.client.download import get_file
-from p2pfs.core.protocol import wire
+from p2pfs.protocol import wire
 from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, fake_cid, link_to, random_bytes, read_tree
 
 MIB = 1024 * 1024

@@ -8,8 +8,8 @@ import pytest
 
 from p2pfs import CID, Client, errors
 from p2pfs.client import reports
-from p2pfs.core.json_records import decode, encode
-from p2pfs.core.protocol import wire
+from p2pfs.formats.json_records import decode, encode
+from p2pfs.protocol import wire
 from tests.unit.client import fake_maintenance
 from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid
 

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from p2pfs import CID, Client, errors
 from p2pfs.client import answers
 from p2pfs.client.download.remote_file import MAX_WINDOW_BYTES, RemoteFile
-from p2pfs.core.json_records import decode, encode
-from p2pfs.core.protocol import wire
+from p2pfs.formats.json_records import decode, encode
+from p2pfs.protocol import wire
 from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid, random_bytes
 
 MIB = 1024 * 1024

@@ -21,7 +21,7 @@ from p2pfs.client import answers
 from p2pfs.client.rpc import connection_pool, request_stream
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.upload import send
-from p2pfs.core.protocol import wire
+from p2pfs.protocol import wire
 from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, fake_cid, random_bytes
 
 MIB = 1024 * 1024

@@ -6,7 +6,7 @@ import pytest
 
 from devtools.harness.slow_disk_server import SECTOR_BYTES, Platter
 from devtools.power.syncs import SYNCS
-from p2pfs import linux
+from p2pfs.base import linux
 
 
 def sectors(letters):

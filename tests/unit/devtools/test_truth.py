@@ -11,12 +11,12 @@ import blake3
 import pytest
 
 from devtools.harness.disk_census import DiskCensus, catalog, count_root
-from p2pfs.core.ipld.balanced import BalancedLayout, Block, DagLink
-from p2pfs.core.ipld.cid import CID, DAG_PB, RAW
-from p2pfs.core.ipld.import_profile import Profile
-from p2pfs.core.ipld.multihash import BLAKE3, SHA2_256, multihash
-from p2pfs.core.meta.pins import Pin
-from p2pfs.store.meta.catalog import Catalog
+from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.pins import Pin
+from p2pfs.formats.ipld.balanced import BalancedLayout, Block, DagLink
+from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.formats.ipld.import_profile import Profile
+from p2pfs.formats.ipld.multihash import BLAKE3, SHA2_256, multihash
 
 LEAVES = [bytes([number]) * 1000 for number in range(3)]
 

@@ -7,14 +7,14 @@ from typing import Any, NamedTuple
 import pytest
 from werkzeug.wrappers import Request
 
+from p2pfs.access.principal import Principal
 from p2pfs.client.answers import Transfer
 from p2pfs.client.reports import LostPin
-from p2pfs.core.auth.principal import Principal
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.router import Router
-from tests.unit.core.dags import raw
+from tests.unit.formats.ipld.dags import raw
 
 CID = raw(b"secret").cid
 BUCKET = ["bucket", "", "closed", 0, 1, '{"at": 1, "block": {"IgnorePublicAcls": true}}']

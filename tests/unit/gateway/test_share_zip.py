@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.http.streaming import CompositeBody
 from p2pfs.gateway.share import folders, zip_download
 from p2pfs.gateway.share.folders import Found

@@ -18,9 +18,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.auth import rights
 from p2pfs.net import certificates, tls
 from p2pfs.net.client_connection import connect
+from p2pfs.protocol import rights
 from tests.sockets import issue_tls_files, running
 
 NOW = datetime.datetime(2026, 1, 2, 3, 4, 5, tzinfo=datetime.UTC)

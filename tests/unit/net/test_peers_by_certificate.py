@@ -17,11 +17,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import Client, errors
+from p2pfs.access.identity import Identity
 from p2pfs.config import load
-from p2pfs.core.auth import rights
-from p2pfs.core.auth.rights import Right
 from p2pfs.net import certificates, tls
-from p2pfs.node.members.identity import Identity
+from p2pfs.protocol import rights
+from p2pfs.protocol.rights import Right
 from tests.sockets import issue_tls_files, running
 
 SECRET = "a"

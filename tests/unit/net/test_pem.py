@@ -13,6 +13,7 @@ import pytest
 
 from devtools.harness.certificates import self_signed
 from p2pfs import errors
+from p2pfs.access.identity import Identity
 from p2pfs.client.download.update_directory import copy_ranges
 from p2pfs.client.mirror_credentials import read_credentials
 from p2pfs.config.oidc import Provider
@@ -20,7 +21,6 @@ from p2pfs.gateway.oidc.provider import ProviderClient
 from p2pfs.net import tls, webhook_client
 from p2pfs.net.socket_sink import MAX_UNSENT_BYTES, limit_unsent
 from p2pfs.node import certificate_watcher
-from p2pfs.node.members.identity import Identity
 from p2pfs.node.mirror import cluster_link
 
 FORMS: dict[str, Callable[[str], bytes]] = {
@@ -79,4 +79,4 @@ def test_a_python_that_was_built_for_an_old_c_library(tmp_path: Path, monkeypatc
         assert sock.getsockopt(socket.IPPROTO_TCP, 25) == MAX_UNSENT_BYTES
     sources = [it for name in ("p2pfs", "devtools") for it in (Path(__file__).parents[3] / name).rglob("*.py")]
     pattern = re.compile(r"(os|signal)\.(memfd_create|copy_file_range|pidfd_\w+)\(|socket\.TCP_NOTSENT_LOWAT")
-    assert {it.name for it in sources if pattern.search(it.read_text())} == {"linux.py"}
+    assert {it.name for it in sources if pattern.search(it.read_text())} == {"base/linux.py"}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core.buckets.lifecycle import pack, unpack
+from p2pfs.buckets.lifecycle import pack, unpack
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.lifecycle_xml import read_rules, rule_elements
 from p2pfs.s3_formats.xml_documents import document

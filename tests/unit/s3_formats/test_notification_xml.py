@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.core.buckets.event_rules import Rule, as_written, decoded, spellings
+from p2pfs.buckets.events.event_rules import Rule, as_written, decoded, spellings
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.notification_xml import read_rules
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from devtools.harness import loop_disk
-from p2pfs.core.status.capacity import DiskSpace
+from p2pfs.disks.set.drives import Mount, mount_of
+from p2pfs.health.capacity import DiskSpace
 from p2pfs.setup import new_disks
-from p2pfs.store.disks.drives import Mount, mount_of
 
 MOUNTS = {"/": "/dev/test0", "/mnt/a": "/dev/test1", "/mnt/my b": "/dev/test2", "/tank": "pool/dataset"}
 

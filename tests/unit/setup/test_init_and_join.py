@@ -16,9 +16,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs import config, errors, ini
-from p2pfs.core.auth.invitation import InvitationToken, format_token
-from p2pfs.node.members.identity import Identity, warn_if_id_unset
+from p2pfs import config, errors
+from p2pfs.access.identity import Identity, warn_if_id_unset
+from p2pfs.base import ini
+from p2pfs.protocol.invitation import InvitationToken, format_token
 from p2pfs.setup import node_files, s3_quickstart
 from p2pfs.setup.init import init
 from p2pfs.setup.join import JoinResponse, _listen_address, join, parse_join_response

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.status.capacity import DiskSpace
+from p2pfs.health.capacity import DiskSpace
 from p2pfs.setup import new_disks
 from p2pfs.setup.one_machine import choices
 

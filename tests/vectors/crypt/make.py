@@ -64,7 +64,7 @@ def encrypt(aead: streaming_aead.StreamingAead, plain: bytes, context: bytes) ->
 
 def check_ours(aead: streaming_aead.StreamingAead, key: bytes, plain: bytes, context: bytes) -> None:
     """Check that Tink decrypts what p2pfs encrypts."""
-    from p2pfs.crypt import segments
+    from p2pfs.formats.crypt import segments
 
     cipher = segments.Cipher(key, segments.new_header(hashlib.sha256(key).digest() + b"prefix!"), context)
     out = memoryview(bytearray(SEGMENT))

@@ -19,12 +19,12 @@ from p2pfs.client import part_files
 from p2pfs.client.download.file_attributes import FileAttrs, take_access, take_owner
 from p2pfs.client.download.tree_writer import LINK_ERRNOS, NAME_ERRNOS, NO_LINKS, open_below
 from p2pfs.client.download.update.deletion_guard import Guard
-from p2pfs.core.file_selection import SkippedEntry
-from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.ipld.tree_change import Change
-from p2pfs.core.source.origin import Origin
-from p2pfs.local_nodes import leads_to_node
-from p2pfs.local_tree import MAX_TREE_DEPTH, NodeDirectory, node_entries, node_entries_text
+from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.formats.ipld.tree_change import Change
+from p2pfs.local.file_selection import SkippedEntry
+from p2pfs.local.node_files import leads_to_node
+from p2pfs.local.origin import Origin
+from p2pfs.local.tree_walk import MAX_TREE_DEPTH, NodeDirectory, node_entries, node_entries_text
 
 PER_FILE_ERRNOS = (
     errno.EACCES, errno.EROFS, errno.EBUSY, errno.ETXTBSY, errno.ENOTEMPTY, errno.EEXIST, *NAME_ERRNOS, *LINK_ERRNOS,

@@ -8,10 +8,10 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.gitignore import IgnoreRules
-from p2pfs.core.ipld.directory import check_name
-from p2pfs.core.source.origin import Origin
-from p2pfs.local_tree import IGNORE_FILE, STORABLE_TYPES, read_ignore_file
+from p2pfs.formats.ipld.directory import check_name
+from p2pfs.local.gitignore import IgnoreRules
+from p2pfs.local.origin import Origin
+from p2pfs.local.tree_walk import IGNORE_FILE, STORABLE_TYPES, read_ignore_file
 
 _READ_FLAGS = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
 

@@ -28,13 +28,13 @@ from p2pfs.client.download.update.atomic_replace import (
     type_of,
 )
 from p2pfs.client.download.update.deletion_guard import Guard
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.directory import quote_name
-from p2pfs.core.ipld.multihash import matches
-from p2pfs.core.ipld.tree_change import Change
-from p2pfs.core.protocol.verbs import MAX_BLOCK
-from p2pfs.core.source.origin import Origin
-from p2pfs.local_tree import DIR_FLAGS, MAX_TREE_DEPTH
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.formats.ipld.multihash import matches
+from p2pfs.formats.ipld.tree_change import Change
+from p2pfs.local.origin import Origin
+from p2pfs.local.tree_walk import DIR_FLAGS, MAX_TREE_DEPTH
+from p2pfs.protocol.verbs import MAX_BLOCK
 
 
 class DirState:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from p2pfs.client.answers import PinRow, Restored
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import wire
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import decode
 from p2pfs.gateway.common.node_api.transport import Transport
+from p2pfs.protocol import wire
 
 
 class Page(NamedTuple):

@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol import block_batch, wire
-from p2pfs.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.http.streaming import ClientGone, NodeRange, NotSent
+from p2pfs.protocol import block_batch, wire
 
 LeafRange = tuple[str, int, int, int] | tuple[str, int, int, int, str]
 """The CID and size of a raw leaf, an offset and a length within it, and any head to send with it."""

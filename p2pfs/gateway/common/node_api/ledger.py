@@ -6,13 +6,13 @@ import time
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from p2pfs.core.buckets.names import is_bucket_name
-from p2pfs.core.buckets.rows import BucketInfo, WireRow, bucket_row_key, to_bucket
-from p2pfs.core.meta.cluster_time import prefer_own
-from p2pfs.core.meta.ledger import RowKey, Txn
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.buckets.names import is_bucket_name
+from p2pfs.buckets.rows import BucketInfo, WireRow, bucket_row_key, to_bucket
+from p2pfs.cluster.cluster_time import prefer_own
+from p2pfs.formats.redundancy import Redundancy
 from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.common.ttl_cache import TtlCache
+from p2pfs.ledger.rows import RowKey, Txn
 
 BUCKETS_PER_READ = 200
 CLOCK_TTL_S = 1.0

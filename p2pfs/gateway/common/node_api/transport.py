@@ -8,8 +8,8 @@ from typing import Any
 
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.protocol import wire
 from p2pfs.net.client_connection import ResponseStream
+from p2pfs.protocol import wire
 
 
 class Transport:

@@ -7,18 +7,18 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from typing import Any
 
 from p2pfs import errors
+from p2pfs.buckets.uploads import UploadRequest, Written
 from p2pfs.client.answers import Imported
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.upload.receipts import Stored
-from p2pfs.core.json_records import decode, encode
-from p2pfs.core.meta.ledger import RowKey, Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.uploads import UploadRequest, Written
+from p2pfs.formats.json_records import decode, encode
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.body import RawBody
-from p2pfs.pacing.sending import Chunks
+from p2pfs.ledger.rows import RowKey, Txn
+from p2pfs.net.pacing.sending import Chunks
+from p2pfs.protocol import wire
 
 ChunkSource = Callable[[Callable[[], None]], Chunks]
 """Yields content as it arrives, each chunk valid until the next.

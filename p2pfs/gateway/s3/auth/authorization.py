@@ -7,12 +7,12 @@ session policy allow.
 
 from __future__ import annotations
 
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.rows import BucketInfo, Object
+from p2pfs.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.s3.auth import key_limits
 from p2pfs.gateway.s3.auth.policy_context import AccessCheck, decide_for, session_allows, upload_tags
 from p2pfs.gateway.s3.paging import ListRequest
 from p2pfs.gateway.s3.request import S3Request
+from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats import object_lock_xml
 from p2pfs.s3_formats.access import acls, policies, public_access
 from p2pfs.s3_formats.access.policies import BUCKET_CHANGES

@@ -8,9 +8,9 @@ from __future__ import annotations
 import contextlib
 import re
 
-from p2pfs.core.auth.principal import Principal
-from p2pfs.core.auth.rights import RESTIC, Right
+from p2pfs.access.principal import Principal
 from p2pfs.gateway.s3.auth.policy_context import AccessCheck
+from p2pfs.protocol.rights import RESTIC, Right
 from p2pfs.s3_formats.access.policies import LISTINGS
 from p2pfs.s3_formats.error_codes import S3Error
 

@@ -13,15 +13,15 @@ from urllib.parse import parse_qsl
 
 from werkzeug.wrappers import Request
 
-from p2pfs.core.auth.principal import Principal
-from p2pfs.core.buckets import rows
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.access.principal import Principal
+from p2pfs.buckets import rows
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http import proxies
 from p2pfs.gateway.http.proxies import source_addresses
 from p2pfs.gateway.s3.addressing import decode_source
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
+from p2pfs.ledger.rows import RowKey
 from p2pfs.s3_formats import encryption_config, object_lock_xml
 from p2pfs.s3_formats.access import acls, identities, policies
 from p2pfs.s3_formats.access.policies import LISTINGS, undefined_for

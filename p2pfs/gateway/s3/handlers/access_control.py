@@ -5,13 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.buckets.rows import BucketInfo
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.auth.authorization import authorize_acl
 from p2pfs.gateway.s3.object_responses import requested_version, update_version
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats.access import acls, policies, public_access
 from p2pfs.s3_formats.access.public_access import BLOCK_SETTINGS, OWNERSHIPS, read_ownership
 from p2pfs.s3_formats.error_codes import S3Error

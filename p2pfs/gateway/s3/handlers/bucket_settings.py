@@ -6,11 +6,10 @@ import os
 from collections.abc import Collection
 from typing import Any
 
-from p2pfs.core.auth.key_format import REGION
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.event_rules import Rule, as_written
-from p2pfs.core.buckets.lifecycle import pack, unpack
-from p2pfs.core.buckets.rows import BucketInfo
+from p2pfs.access.key_format import REGION
+from p2pfs.buckets.events.event_rules import Rule, as_written
+from p2pfs.buckets.lifecycle import pack, unpack
+from p2pfs.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl, authorize_inputs
@@ -19,6 +18,7 @@ from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS
 from p2pfs.gateway.s3.object_responses import requested_version, update_version, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats import checks, lifecycle_xml
 from p2pfs.s3_formats.access import acls
 from p2pfs.s3_formats.access.public_access import read_ownership

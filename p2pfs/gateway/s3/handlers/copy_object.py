@@ -6,9 +6,8 @@ from collections.abc import Generator, Iterable, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets import encryption
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets import encryption
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets import sse, sse_c
 from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.buckets.preconditions import check_read, write_check
@@ -23,6 +22,7 @@ from p2pfs.gateway.s3.handlers.put_object import new_key, parse_metadata
 from p2pfs.gateway.s3.object_responses import expiration_header, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats import checksums, encryption_config
 from p2pfs.s3_formats.access import acls
 from p2pfs.s3_formats.checks import check_key as check_key_length

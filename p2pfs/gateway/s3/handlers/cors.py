@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from p2pfs import errors
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
-from p2pfs.s3_formats.cors_xml import METHODS, Rule, read_rules, rule_elements
+from p2pfs.s3_formats.cors_rules import METHODS, Rule, read_rules, rule_elements
 from p2pfs.s3_formats.error_codes import S3Error
 
 ORIGIN, METHOD, HEADERS = "origin", "access-control-request-method", "access-control-request-headers"

@@ -1,16 +1,15 @@
-"""The handlers for GetObject, HeadObject and GetObjectAttributes."""
+"""The handlers for GetObject and HeadObject."""
 
 from __future__ import annotations
 
 import functools
 import re
 from collections.abc import Mapping
-from itertools import islice
 from posixpath import splitext
-from typing import Any
 from urllib.parse import unquote
 
-from p2pfs.core.buckets.rows import Object
+from p2pfs.base.terminal import is_text
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import content_of
 from p2pfs.gateway.buckets.object_headers import validator_headers, validators
@@ -19,28 +18,22 @@ from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.http.conditional import ByteRange, Unsatisfiable, single_range
 from p2pfs.gateway.http.streaming import RangeBody, Read
 from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.handlers.multipart import parse_count
 from p2pfs.gateway.s3.object_responses import (
     checksum_headers,
     expiration_header,
-    requested_version,
     require_content,
     version_header,
 )
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.gateway.s3.response import S3Response
 from p2pfs.s3_formats import object_lock_xml
-from p2pfs.s3_formats.checksums import elements, elements_with_type
-from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
+from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.header_text import META, STORAGE_CLASS, STORED_HEADERS, check_value, encode_metadata, is_name
 from p2pfs.s3_formats.xml_documents import MAX_PARTS
-from p2pfs.terminal import is_text
 
 _OVERRIDES = {f"response-{lower}": name for lower, name in STORED_HEADERS.items()}
 _FILE_NAME = re.compile(r"""; *(?:filename=(?:"([^"]*)"|([^\s";,]+))|filename\*=utf-8''([^\s";,]+))""", re.IGNORECASE)
 _ATTACHMENT = re.compile(f" *attachment(?: *{_FILE_NAME.pattern})*[; ]*", re.IGNORECASE)
-ATTRIBUTES_HEADER = "x-amz-object-attributes"
-MAX_LISTED_PARTS = 1000
 
 
 def get(request: S3Request) -> S3Response:
@@ -163,41 +156,3 @@ def _part_range(text: str, obj: Object) -> ByteRange:
         raise S3Error("InvalidPartNumber")
     start = sum(sizes[: number - 1])
     return ByteRange(start, start + sizes[number - 1])
-
-
-# --- object attributes ---------------------------------------------------------------------------------
-# Handles GetObjectAttributes, which returns an object's ETag, checksum, parts, storage class and size as XML.
-
-def attributes(request: S3Request) -> S3Response:
-    """Return the attributes that the `x-amz-object-attributes` header selects."""
-    sse.reject_on_read(request.headers)
-    obj = requested_version(request)
-    check_key(obj.encryption, read_key(request.headers))
-    available: dict[str, Any] = {
-        "ETag": obj.etag, "Checksum": elements_with_type(obj.sums) or None,
-        "ObjectParts": _parts_elements(request, obj), "StorageClass": obj.storage_class, "ObjectSize": obj.length,
-    }
-    requested = {name.strip() for name in request.headers.get(ATTRIBUTES_HEADER, "").split(",")}
-    if not requested <= available.keys():
-        raise invalid_argument(ATTRIBUTES_HEADER, f"must name any of {', '.join(available)}")
-    headers = {"Last-Modified": validator_headers(obj)["Last-Modified"], **version_header(obj)}
-    return xml_response(
-        "GetObjectAttributesResponse", [(name, available[name]) for name in available if name in requested], headers
-    )
-
-
-def _parts_elements(request: S3Request, obj: Object) -> list[tuple[str, Any]] | None:
-    after, limit = (
-        parse_count(request.headers.get(name) or str(default), name)
-        for name, default in (("x-amz-part-number-marker", 0), ("x-amz-max-parts", MAX_LISTED_PARTS))
-    )
-    if not (sizes := obj.part_sizes):
-        return None
-    listed = list(islice(enumerate(sizes, 1), after, after + min(limit, MAX_LISTED_PARTS)))
-    last = listed[-1][0] if listed else after
-    return [
-        ("PartsCount", len(sizes)), ("PartNumberMarker", after), ("NextPartNumberMarker", last),
-        ("MaxParts", limit), ("IsTruncated", last < len(sizes)),
-        *(("Part", [("PartNumber", number), ("Size", size), *elements(obj.part_checksums(number))])
-          for number, size in listed),
-    ]

@@ -7,11 +7,10 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
-from p2pfs.core.auth.key_format import REGION
-from p2pfs.core.buckets import rows
-from p2pfs.core.buckets.rows import UPLOAD, Object, to_objects, upload_id, upload_number
-from p2pfs.core.buckets.transactions import ALL_VERSIONS
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.access.key_format import REGION
+from p2pfs.buckets import rows
+from p2pfs.buckets.rows import UPLOAD, Object, to_objects, upload_id, upload_number
+from p2pfs.buckets.transactions import ALL_VERSIONS
 from p2pfs.gateway.buckets.backend import Listed
 from p2pfs.gateway.s3.auth.authorization import narrow_listing
 from p2pfs.gateway.s3.handlers.multipart import parse_count, upload_fields
@@ -28,6 +27,7 @@ from p2pfs.gateway.s3.paging import (
 )
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.ledger.rows import RowKey
 from p2pfs.s3_formats.access.acls import OWNER
 from p2pfs.s3_formats.checksums import FULL_OBJECT, stored_algorithm
 from p2pfs.s3_formats.error_codes import S3Error

@@ -18,10 +18,9 @@ from urllib.parse import quote
 from werkzeug.http import parse_date
 
 from p2pfs import errors
-from p2pfs.core.buckets import encryption, rows
-from p2pfs.core.buckets.rows import Object, to_objects, upload_id, upload_number
-from p2pfs.core.buckets.transactions import rewrite
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, MAX_VALUE_BYTES, RowKey, Txn
+from p2pfs.buckets import encryption, rows
+from p2pfs.buckets.rows import Object, to_objects, upload_id, upload_number
+from p2pfs.buckets.transactions import rewrite
 from p2pfs.gateway.buckets import sse, sse_c
 from p2pfs.gateway.buckets.backend import KEY_PAGE
 from p2pfs.gateway.buckets.object_headers import validators
@@ -36,6 +35,7 @@ from p2pfs.gateway.s3.handlers.put_object import check_length, new_key, parse_me
 from p2pfs.gateway.s3.object_responses import expiration_header, version_header
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.ledger.rows import ABSENT, EXISTS, MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.s3_formats import checks, object_lock_xml
 from p2pfs.s3_formats.access.acls import OWNER
 from p2pfs.s3_formats.checksums import (

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2pfs.core.buckets import object_lock
-from p2pfs.core.buckets.rows import BucketInfo, Object
+from p2pfs.buckets import object_lock
+from p2pfs.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.s3.auth.authorization import may_bypass_governance
 from p2pfs.gateway.s3.object_responses import requested_version, update_version
 from p2pfs.gateway.s3.request import S3Request

@@ -9,8 +9,8 @@ from __future__ import annotations
 import base64
 from collections.abc import Collection, Mapping, Sequence
 
-from p2pfs.core.buckets import encryption, rows
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets import encryption, rows
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.sse import Key, bind
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.s3.handlers.copy_object import get_checksums

@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.s3 import inputs, signing

@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from urllib.parse import parse_qsl
 
-from p2pfs.core.buckets import rows
-from p2pfs.core.buckets.rows import Object
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.buckets import rows
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.preconditions import write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey
@@ -16,6 +15,7 @@ from p2pfs.gateway.s3.object_responses import checksum_headers, expiration_heade
 from p2pfs.gateway.s3.payload import Payload, stored_encoding
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.ledger.rows import RowKey
 from p2pfs.s3_formats import object_lock_xml
 from p2pfs.s3_formats.access import acls
 from p2pfs.s3_formats.checksums import encode

@@ -10,18 +10,18 @@ import string
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.auth import sessions
-from p2pfs.core.auth.key_format import KEY, REGION, RESTRICTED_KEY
-from p2pfs.core.auth.revocations import access_key_id
-from p2pfs.core.auth.rights import KEY_ROLES
-from p2pfs.core.meta.ledger import Row, RowKey, value_of
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.access import sessions
+from p2pfs.access.access_keys import PAGE_ROWS, last_use_ms, replacement
+from p2pfs.access.key_format import KEY, REGION, RESTRICTED_KEY
+from p2pfs.access.key_rows import check_credentials, checked_fields, key_row
+from p2pfs.access.revocations import access_key_id
+from p2pfs.ledger.rows import Row, RowKey, value_of
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.requests import check_role
-from p2pfs.node.keys.access_keys import PAGE_ROWS, last_use_ms, replacement
-from p2pfs.node.keys.key_rows import check_credentials, checked_fields, key_row
 from p2pfs.node.services import Services, authorities_for, gateway_url
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import KEY_ROLES
+from p2pfs.protocol.wire import Line
 
 _MAX_LIFETIME_S = 36500 * 24 * 3600
 

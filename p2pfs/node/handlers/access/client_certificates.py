@@ -9,13 +9,13 @@ import re
 from typing import Annotated, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import CERTIFICATE_ROLES
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net import certificates
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import check_role
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import CERTIFICATE_ROLES
+from p2pfs.protocol.wire import Line
 
 log = logging.getLogger(__name__)
 

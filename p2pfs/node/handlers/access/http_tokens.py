@@ -9,15 +9,15 @@ import time
 from typing import Annotated, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.auth import sessions, tokens
-from p2pfs.core.auth.principal import user_name
-from p2pfs.core.auth.rights import ROLES, Right
-from p2pfs.core.features import Feature, lacking
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.access import sessions, tokens
+from p2pfs.access.principal import user_name
+from p2pfs.cluster.features import Feature, lacking
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import check_role, checked_token
 from p2pfs.node.services import Services, authorities_for, gateway_url
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import ROLES, Right
+from p2pfs.protocol.wire import Line
 
 log = logging.getLogger(__name__)
 

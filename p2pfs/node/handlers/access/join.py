@@ -6,12 +6,12 @@ import logging
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.access.invitations import DEFAULT_TTL_S
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, Config
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
-from p2pfs.node.members.invitations import DEFAULT_TTL_S
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 log = logging.getLogger(__name__)
 

@@ -9,20 +9,20 @@ from collections.abc import Callable, Mapping
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.json_records import at_most
-from p2pfs.core.ledger_merge import Scope
-from p2pfs.core.master_keys import key_text, wrapping
-from p2pfs.core.master_keys.registry import Registry, Version
-from p2pfs.core.meta.ledger import Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.backup.ledger_merge import Scope
+from p2pfs.buckets.master_keys import key_text, wrapping
+from p2pfs.buckets.master_keys.keyring import KeyringState, Keys
+from p2pfs.buckets.master_keys.master_key_status import exportable_keys, holders, mark_exported, warnings
+from p2pfs.buckets.master_keys.master_key_worker import erase_time_s, find_uses
+from p2pfs.buckets.master_keys.registry import Registry, Version
+from p2pfs.content.progress import Work, report_progress
+from p2pfs.formats.json_records import at_most
+from p2pfs.ledger.rows import Txn
 from p2pfs.net.handler_session import Session
-from p2pfs.node.keys.keyring import KeyringState, Keys
-from p2pfs.node.keys.master_key_status import exportable_keys, holders, mark_exported, warnings
-from p2pfs.node.keys.master_key_worker import erase_time_s, find_uses
 from p2pfs.node.recovery.lost_bindings import rebind
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.progress import Work, report_progress
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 log = logging.getLogger(__name__)
 

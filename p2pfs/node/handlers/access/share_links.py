@@ -9,23 +9,23 @@ from collections.abc import Iterator
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.auth import share_links
-from p2pfs.core.auth.revocations import ID_BYTES, encode_id
-from p2pfs.core.auth.rights import ROLES, Right, denial_reason
-from p2pfs.core.auth.share_links import CONTENT, KIND, Link, SentLink
-from p2pfs.core.json_records import at_most, decode, encode
-from p2pfs.core.meta.ledger import ABSENT, MAX_VALUE_BYTES, Row, RowKey, Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.swim.revocation import ID
+from p2pfs.access.revocations import ID_BYTES, encode_id
+from p2pfs.cluster.swim.revocation import ID
+from p2pfs.formats.json_records import at_most, decode, encode
+from p2pfs.ledger.bulk import row_pages
+from p2pfs.ledger.rows import ABSENT, MAX_VALUE_BYTES, Row, RowKey, Txn
 from p2pfs.net.server import Session
 from p2pfs.node import auto_https
 from p2pfs.node.handlers.requests import checked_token
 from p2pfs.node.handlers.responses import send_rows
-from p2pfs.node.meta.ledger_bulk import row_pages
 from p2pfs.node.pins import share_targets
 from p2pfs.node.services import Services, gateway_url
-from p2pfs.store.meta.dead_links import read_links
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import ROLES, Right, denial_reason
+from p2pfs.protocol.wire import Line
+from p2pfs.shares import share_links
+from p2pfs.shares.dead_links import read_links
+from p2pfs.shares.share_links import CONTENT, KIND, Link, SentLink
 
 log = logging.getLogger(__name__)
 

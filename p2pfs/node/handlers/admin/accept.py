@@ -6,13 +6,13 @@ import logging
 from collections.abc import Collection, Iterator
 
 from p2pfs import errors
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.doubts import CATALOG, CLOCK, LEDGER, AcceptRequest, Doubt, Doubts
-from p2pfs.core.protocol.wire import Line
+from p2pfs.catalog.catalog import INCOMPLETE_KEY
+from p2pfs.health.doubts import CATALOG, CLOCK, LEDGER, AcceptRequest, Doubt, Doubts
 from p2pfs.net.server import Session
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import query_health
-from p2pfs.store.meta.catalog import INCOMPLETE_KEY
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 log = logging.getLogger(__name__)
 

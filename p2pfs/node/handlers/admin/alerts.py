@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from p2pfs import errors
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.status.alerts import to_wire
+from p2pfs.health.alerts import to_wire
 from p2pfs.net.handler_session import Session
 from p2pfs.node.alerts.delivery import Targets
 from p2pfs.node.alerts.worker import make_alert
 from p2pfs.node.services import Services
 from p2pfs.node.status.report import status_report
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 RELOAD_S = 20.0
 

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.cluster.cluster_view import QUERY_TIMEOUT_S
+from p2pfs.content.progress import Work, report_progress
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import read_flags
 from p2pfs.node.handlers.responses import AuditWaiter
-from p2pfs.node.members.cluster_view import QUERY_TIMEOUT_S
-from p2pfs.node.repair.garbage_collection import MAX_CLOCK_SKEW_S
-from p2pfs.node.repair.horizon import ask_writes
-from p2pfs.node.repair.resync_queue import ZERO_AMOUNT, Amount
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.progress import Work, report_progress
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
+from p2pfs.repair.garbage_collection import MAX_CLOCK_SKEW_S
+from p2pfs.repair.horizon import ask_writes
+from p2pfs.repair.resync_queue import ZERO_AMOUNT, Amount
 
 HORIZON_WAIT_S = 60.0
 SCRUB_POLL_S = 1.0

@@ -9,25 +9,25 @@ from collections.abc import Iterator
 from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core import ledger_merge
-from p2pfs.core.auth.key_format import KEY_KINDS
-from p2pfs.core.ledger_merge import MAX_LOAD_ROWS, PIN
-from p2pfs.core.meta import ledger_dump
-from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
-from p2pfs.core.mirror.source_rows import pin_row
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.verbs import MAX_PART
-from p2pfs.core.protocol.wire import Line
+from p2pfs.access.access_keys import with_last_use
+from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.backup import ledger_merge
+from p2pfs.backup.ledger_merge import MAX_LOAD_ROWS, PIN
+from p2pfs.buckets.master_keys.master_key_status import exportable_keys
+from p2pfs.ledger.bulk import frozen_ledger
+from p2pfs.ledger.rows import MIN_VERSION, Row, RowKey
+from p2pfs.ledger.storage import ledger_dump
+from p2pfs.ledger.storage.reader import LedgerReader
+from p2pfs.mirror.source_rows import pin_row
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.requests import DisplacedHistory
-from p2pfs.node.keys.access_keys import with_last_use
-from p2pfs.node.keys.master_key_status import exportable_keys
-from p2pfs.node.meta.ledger_bulk import frozen_ledger
 from p2pfs.node.recovery.recovery_kit import make_kit, note_saved
 from p2pfs.node.recovery.restore_pins import live_pins, restore_pins
 from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
 from p2pfs.node.services import Services
-from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import MAX_PART
+from p2pfs.protocol.wire import Line
 
 log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ class _Kit(NamedTuple):
 
 
 def dump(services: Services, session: Session, line: Line) -> None:
-    """DUMP: stream a snapshot of the ledger's EXPORTED_KINDS, and the pins, as `core.meta.ledger_dump` says."""
+    """DUMP: stream a snapshot of the ledger's EXPORTED_KINDS, and the pins, as `ledger.storage.ledger_dump` says."""
     header = {"source": "export", "pins": "yes", "created": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())}
     header["members"] = " ".join(it.id for it in services.cluster.members())
     try:

@@ -6,20 +6,20 @@ import os
 from typing import Annotated, Any, Literal, NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.disk_report import DiskReport, printable_text
-from p2pfs.core.json_records import NOT_EMPTY, at_most, satisfies
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.cluster.peer_client import PeerClient
+from p2pfs.content.progress import Work, report_progress
+from p2pfs.disks.disk_report import DiskReport, printable_text
+from p2pfs.disks.set.mounted_disk import DATA_DIR_ID
+from p2pfs.disks.set.registry import DRAINED, DRAINING, DiskRecord
+from p2pfs.formats.json_records import NOT_EMPTY, at_most, satisfies
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import is_cluster_scope
-from p2pfs.node.members.peer_client import PeerClient
 from p2pfs.node.recovery.foreign_disks import recover_blocks
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import require_disks_for_stripes
-from p2pfs.node.transfer.progress import Work, report_progress
-from p2pfs.store.disks.mounted_disk import DATA_DIR_ID
-from p2pfs.store.disks.registry import DRAINED, DRAINING, DiskRecord
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.wire import Line
 
 POLL_S = 0.2
 UPGRADE_S = 15.0

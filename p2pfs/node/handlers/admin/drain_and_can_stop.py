@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 from p2pfs import errors, green
-from p2pfs.core.json_records import encode
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.raft.group_view import check_voter_stop
-from p2pfs.core.status.health import check_stop
+from p2pfs.buckets.master_keys.master_key_status import keys_needed_here
+from p2pfs.content.progress import report_progress
+from p2pfs.formats.json_records import encode
+from p2pfs.health.health import check_stop
+from p2pfs.ledger.raft.group_view import check_voter_stop
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import read_flags
 from p2pfs.node.handlers.responses import AuditWaiter
-from p2pfs.node.keys.master_key_status import keys_needed_here
 from p2pfs.node.services import Services
 from p2pfs.node.status.drain import (
     DRAINING,
@@ -22,7 +21,8 @@ from p2pfs.node.status.drain import (
     require_enough_members,
 )
 from p2pfs.node.status.health import PinLoss, cluster_health
-from p2pfs.node.transfer.progress import report_progress
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 HANDOVER_POLL_S = 2.0
 """Interval between checks that the other members have the pins of a draining node."""

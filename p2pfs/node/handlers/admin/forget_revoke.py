@@ -8,20 +8,20 @@ from itertools import islice
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.meta import ledger_gaps
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.swim.revocation import ID, MAX_IDS
+from p2pfs.buckets.names import SCHEME
+from p2pfs.catalog.pins import Pin
+from p2pfs.cluster.swim.revocation import ID, MAX_IDS
+from p2pfs.content.progress import Work, report_progress
+from p2pfs.content.stripes.find_blocks import BATCH_SIZE, find_incomplete
+from p2pfs.disks.set.registry import DRAINED
+from p2pfs.ledger import ledger_gaps
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import find_member
-from p2pfs.node.meta.gc_roots import ORIGIN
 from p2pfs.node.services import Services
 from p2pfs.node.status.health import cluster_health
-from p2pfs.node.stripes.find_blocks import BATCH_SIZE, find_incomplete
-from p2pfs.node.transfer.progress import Work, report_progress
-from p2pfs.store.disks.registry import DRAINED
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
+from p2pfs.repair.gc_roots import ORIGIN
 
 MAX_LISTED_FILES = 100
 

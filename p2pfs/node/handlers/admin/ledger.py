@@ -8,20 +8,20 @@ from operator import methodcaller
 from typing import Any, Literal, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core import ledger_merge
-from p2pfs.core.auth.key_format import KEY_KINDS
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION, object_of
-from p2pfs.core.ledger_merge import MergePolicy, Scope
-from p2pfs.core.meta import ledger_conflicts
-from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey, Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.backup import ledger_merge
+from p2pfs.backup.ledger_merge import MergePolicy, Scope
+from p2pfs.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION, object_of
+from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger.bulk import row_pages, submit
+from p2pfs.ledger.rows import MIN_VERSION, Row, RowKey, Txn
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.requests import DisplacedHistory, find_member
 from p2pfs.node.handlers.responses import send_rows
-from p2pfs.node.meta.ledger_bulk import row_pages, submit
 from p2pfs.node.recovery.restore_rows import RestoreItem, Restorer
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 log = logging.getLogger(__name__)
 

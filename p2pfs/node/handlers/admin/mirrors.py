@@ -10,23 +10,22 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 
 from p2pfs import errors, green
+from p2pfs.access.identity import encryption_keys_of
+from p2pfs.backup.ledger_merge import DISPLACED, NOT_APPLIED, MergePolicy, Scope
+from p2pfs.buckets.master_keys.escrow import recovery_key
+from p2pfs.buckets.names import SCHEME, is_utf8
+from p2pfs.catalog.pins import check_name
+from p2pfs.cluster.features import Feature, lacking
 from p2pfs.config.value_types import Secret, spellings
-from p2pfs.core.buckets.names import SCHEME, is_utf8
-from p2pfs.core.features import Feature, lacking
-from p2pfs.core.json_records import encode
-from p2pfs.core.ledger_merge import DISPLACED, NOT_APPLIED, MergePolicy, Scope
-from p2pfs.core.master_keys.escrow import recovery_key
-from p2pfs.core.meta.pins import check_name
-from p2pfs.core.mirror import omissions
-from p2pfs.core.mirror.messages import Command
-from p2pfs.core.mirror.records import PIN_GROUPS, Checkpoint, Progress, Requests, load_record
-from p2pfs.core.mirror.reports import MirrorResult, MirrorState
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.content.progress import Work, report_progress
+from p2pfs.formats.json_records import encode
+from p2pfs.ledger.bulk import frozen_ledger
+from p2pfs.mirror import omissions
+from p2pfs.mirror.messages import Command
+from p2pfs.mirror.records import PIN_GROUPS, Checkpoint, Progress, Requests, load_record
+from p2pfs.mirror.reports import MirrorResult, MirrorState
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.responses import FLUSH_INTERVAL_S
-from p2pfs.node.members.identity import encryption_keys_of
-from p2pfs.node.meta.ledger_bulk import frozen_ledger
 from p2pfs.node.mirror import expiry, promotion, report, restore, settings
 from p2pfs.node.mirror.copy import Copy
 from p2pfs.node.mirror.effects import Effects
@@ -34,7 +33,8 @@ from p2pfs.node.mirror.restore import Entries
 from p2pfs.node.mirror.view import MirrorView
 from p2pfs.node.recovery.restore_rows import Restorer
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.progress import Work, report_progress
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 log = logging.getLogger(__name__)
 

@@ -6,14 +6,11 @@ import importlib
 import time
 
 from p2pfs import errors, green, metrics
-from p2pfs.core.json_records import encode
-from p2pfs.core.placement import SHARDS
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.repair.shard_states import DEGRADED, HEALTHY, UNKNOWN, stripe_shard_state
-from p2pfs.core.status import dashboard_stats
-from p2pfs.core.status.history import Events
-from p2pfs.core.status.node_shortage import find_shortage
+from p2pfs.formats.json_records import encode
+from p2pfs.formats.placement import SHARDS
+from p2pfs.health import dashboard_stats
+from p2pfs.health.history import Events
+from p2pfs.health.node_shortage import find_shortage
 from p2pfs.net.server import Session
 from p2pfs.node.content.redundancy_policy import needed_replicas
 from p2pfs.node.handlers.requests import is_cluster_scope
@@ -26,6 +23,9 @@ from p2pfs.node.status.health import node_health
 from p2pfs.node.status.report import peer_rows
 from p2pfs.node.status.report import status_report as status_report
 from p2pfs.node.status.usage import USAGE, cluster_usage, note_scrub
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
+from p2pfs.repair.audit.shard_states import DEGRADED, HEALTHY, UNKNOWN, stripe_shard_state
 
 _gather_lock = green.Semaphore(1)
 

@@ -7,26 +7,26 @@ from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.auth.revocations import REVOKED
-from p2pfs.core.auth.rights import KEY_ROLES
-from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
-from p2pfs.core.buckets.read_only import claim_key
-from p2pfs.core.buckets.rows import BUCKET_TTL_S, DEFAULT_PARITY, BucketInfo
-from p2pfs.core.buckets.transactions import changes_bucket, write_bucket
-from p2pfs.core.json_records import encode
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.core.meta.ledger import ABSENT, Row, RowKey, Txn, value_of
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.declarations import NONE, SETTINGS, Applied, ApplyRequest, Declaration
-from p2pfs.core.protocol.wire import Line
+from p2pfs.access.access_keys import replacement
+from p2pfs.access.key_rows import check_credentials, checked_fields, key_row
+from p2pfs.access.revocations import REVOKED
+from p2pfs.buckets import orphaned_uploads
+from p2pfs.buckets.declarations import NONE, SETTINGS, Applied, ApplyRequest, Declaration
+from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.buckets.names import NAME_RULE, is_bucket_name
+from p2pfs.buckets.read_only import claim_key
+from p2pfs.buckets.rows import BUCKET_TTL_S, DEFAULT_PARITY, BucketInfo
+from p2pfs.buckets.transactions import changes_bucket, write_bucket
+from p2pfs.formats.json_records import encode
+from p2pfs.ledger.proposer import check_outcome
+from p2pfs.ledger.rows import ABSENT, Row, RowKey, Txn, value_of
 from p2pfs.net.handler_session import Session
-from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.content.redundancy_policy import check_setting, parity_row, read_settings
 from p2pfs.node.handlers.requests import check_role
-from p2pfs.node.keys.access_keys import replacement
-from p2pfs.node.keys.key_rows import check_credentials, checked_fields, key_row
-from p2pfs.node.meta.proposer import check_outcome
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import KEY_ROLES
+from p2pfs.protocol.wire import Line
 
 ATTEMPTS = 5
 """Another node may be applying the same file."""
@@ -96,7 +96,7 @@ class _Planner:
             raise errors.ConfigError(f"[{kind} {name[:128]}] {error}") from None
 
     def _bucket(self, declaration: Declaration) -> _Plan:
-        from p2pfs.node.buckets.declared_buckets import DeclaredBucket, warnings  # its parsers are slow to import
+        from p2pfs.node.declared_buckets import DeclaredBucket, warnings  # its parsers are slow to import
 
         services, (_, name, settings) = self._services, declaration
         if not is_bucket_name(name):

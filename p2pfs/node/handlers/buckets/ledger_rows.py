@@ -5,22 +5,22 @@ from __future__ import annotations
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import BUCKET_TTL_S, OBJECT, PART, parse_object
-from p2pfs.core.buckets.transactions import changes_bucket
-from p2pfs.core.buckets.version_pages import read_versions
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.meta.ledger import RowKey, SourceRow, Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.buckets import orphaned_uploads
+from p2pfs.buckets.rows import BUCKET_TTL_S, OBJECT, PART, parse_object
+from p2pfs.buckets.transactions import changes_bucket
+from p2pfs.buckets.version_pages import read_versions
+from p2pfs.content.upload import Content
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.import_profile import profile
+from p2pfs.ledger.proposer import Outcome
+from p2pfs.ledger.rows import RowKey, SourceRow, Txn
+from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.net.handler_session import Session
-from p2pfs.node.buckets import orphaned_uploads
 from p2pfs.node.content.redundancy_policy import bucket_policy
-from p2pfs.node.meta.proposer import Outcome
 from p2pfs.node.services import Services
 from p2pfs.node.status.local_problems import readiness, unserved
-from p2pfs.node.upload import Content
-from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 MAX_ROWS = 1001
 """Maximum number of rows in one response: a page, plus one to show whether more follow."""

@@ -7,19 +7,19 @@ from functools import partial
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.auth.rights import Right
-from p2pfs.core.buckets.names import NAME_RULE, SCHEME, is_bucket_name
-from p2pfs.core.buckets.rows import VERSION_KINDS, BucketInfo, bucket_row_key
-from p2pfs.core.buckets.transactions import deletion, write_bucket
-from p2pfs.core.meta.ledger import ABSENT, RowKey, Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.crypt import segments
+from p2pfs.buckets import orphaned_uploads
+from p2pfs.buckets.master_keys.object_keys import new_metadata
+from p2pfs.buckets.names import NAME_RULE, SCHEME, is_bucket_name
+from p2pfs.buckets.rows import VERSION_KINDS, BucketInfo, bucket_row_key
+from p2pfs.buckets.transactions import deletion, write_bucket
+from p2pfs.formats.crypt import segments
+from p2pfs.ledger.rows import ABSENT, RowKey, Txn
 from p2pfs.net.handler_session import Session
-from p2pfs.node.buckets import orphaned_uploads
-from p2pfs.node.buckets.encryption import new_metadata
 from p2pfs.node.content.redundancy_policy import policy_of, read_settings, set_bucket_parity
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.wire import Line
 
 
 def create(services: Services, session: Session, line: Line) -> None:

@@ -7,17 +7,17 @@ import os
 from stat import S_ISSOCK
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import check_text, split_name
-from p2pfs.core.buckets.rows import OBJECT, object_of
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.protocol import object_batch, wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.buckets.bucket_objects import listed_objects
+from p2pfs.buckets.names import check_text, split_name
+from p2pfs.buckets.rows import OBJECT, object_of
+from p2pfs.content.reading.small_reads import LeafRange, send_leaves
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.ledger.rows import Row, RowKey
 from p2pfs.net.handler_session import Session
-from p2pfs.node.buckets.bucket_objects import listed_objects
 from p2pfs.node.handlers.responses import decode_head, send_rows
-from p2pfs.node.reading.small_reads import LeafRange, send_leaves
 from p2pfs.node.services import Services
+from p2pfs.protocol import object_batch, wire
+from p2pfs.protocol.wire import Line
 
 MAX_OBJECTS = 32
 """Maximum number of objects in one response."""

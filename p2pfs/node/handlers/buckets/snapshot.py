@@ -7,29 +7,29 @@ from collections.abc import Iterator
 from operator import methodcaller
 
 from p2pfs import errors
-from p2pfs.core.buckets.encryption import is_managed
-from p2pfs.core.buckets.names import SCHEME
-from p2pfs.core.buckets.rows import OBJECT, Object, object_of
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.balanced import DagLink
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.directory import check_name
-from p2pfs.core.meta.ledger import Row, RowKey
-from p2pfs.core.meta.pin_notes import PinNotes
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.source.notes import PathCover
+from p2pfs.buckets.encryption import is_managed
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.rows import OBJECT, Object, object_of
+from p2pfs.catalog.pin_notes import PinNotes
+from p2pfs.content.ingest import Ingest, PendingDirectory
+from p2pfs.content.stripes.joined_map import JoinedMap
+from p2pfs.content.upload import Content
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.balanced import DagLink
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.directory import check_name
+from p2pfs.formats.source_notes import PathCover
+from p2pfs.ledger.bulk import PAGE_ROWS, frozen_ledger, pages
+from p2pfs.ledger.rows import Row, RowKey
+from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.pin_upload import commit_pins, new_pin
 from p2pfs.node.content.redundancy_policy import bucket_policy
 from p2pfs.node.content.store_records import ingest_progress
-from p2pfs.node.meta.ledger_bulk import PAGE_ROWS, frozen_ledger, pages
 from p2pfs.node.pins.retention import with_notes
 from p2pfs.node.services import Services
-from p2pfs.node.stripes.joined_map import JoinedMap
-from p2pfs.node.transfer.ingest import Ingest, PendingDirectory
-from p2pfs.node.upload import Content
-from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 DATE_FORMAT = "%Y-%m-%dT%H%M%SZ"
 """Has no colons, which scp and tar would take for a host separator."""

@@ -11,23 +11,23 @@ import functools
 from collections.abc import Iterator
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import ObjectContent
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.balanced import BalancedLayout, DagLink
-from p2pfs.core.json_records import encode
-from p2pfs.core.meta.ledger import RowKey, Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.uploads import Part, UploadRequest, Written
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.redundancy import Coding, Redundancy
-from p2pfs.core.stripes.allowance import PLANNED, TOLERATED
-from p2pfs.core.stripes.pieces import MIN_LEAF_BYTES
+from p2pfs.buckets.rows import ObjectContent
+from p2pfs.buckets.uploads import Part, UploadRequest, Written
+from p2pfs.content.stripes.joined_map import JoinedMap
+from p2pfs.content.stripes.rules.allowance import PLANNED, TOLERATED
+from p2pfs.content.upload import Content, Upload
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.balanced import BalancedLayout, DagLink
+from p2pfs.formats.json_records import encode
+from p2pfs.formats.redundancy import Coding, Redundancy
+from p2pfs.formats.stripes.pieces import MIN_LEAF_BYTES
+from p2pfs.ledger.rows import RowKey, Txn
 from p2pfs.net.handler_session import Session
 from p2pfs.node.content.redundancy_policy import bucket_policy
 from p2pfs.node.content.store_records import RecordParser, ingest_progress, new_intake, reading_own_blocks
 from p2pfs.node.services import Services
-from p2pfs.node.stripes.joined_map import JoinedMap
-from p2pfs.node.upload import Content, Upload
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 
 def upload_object(services: Services, session: Session, line: Line) -> None:

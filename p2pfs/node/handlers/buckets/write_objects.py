@@ -10,27 +10,27 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME, check_text, split_name
-from p2pfs.core.buckets.rows import PRIVATE_META, Object, ObjectContent, parse_object
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import decode
-from p2pfs.core.protocol import object_batch, wire
-from p2pfs.core.protocol.uploads import SmallPut
-from p2pfs.core.protocol.wire import Line
-from p2pfs.crypt import segments
-from p2pfs.crypt.encrypted_content import EncryptedContent
-from p2pfs.crypt.segments import KEY_BYTES
+from p2pfs.buckets.bucket_objects import Put
+from p2pfs.buckets.master_keys.object_keys import encrypt_small, new_metadata
+from p2pfs.buckets.names import SCHEME, check_text, split_name
+from p2pfs.buckets.rows import PRIVATE_META, Object, ObjectContent, parse_object
+from p2pfs.buckets.uploads import SmallPut
+from p2pfs.content.stripes.batch_ingest import StoredLeaf
+from p2pfs.content.upload import Batch
+from p2pfs.disks.blocks import direct_io
+from p2pfs.formats.crypt import segments
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.crypt.segments import KEY_BYTES
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import decode
 from p2pfs.net.handler_session import Session
-from p2pfs.node.buckets.bucket_objects import Put
-from p2pfs.node.buckets.encryption import encrypt_small, new_metadata
 from p2pfs.node.content.redundancy_policy import bucket_policies, bucket_policy
 from p2pfs.node.content.store_records import ingest_progress
 from p2pfs.node.handlers.requests import find_plain
 from p2pfs.node.handlers.responses import plaintext
 from p2pfs.node.services import Services
-from p2pfs.node.stripes.batch_ingest import StoredLeaf
-from p2pfs.node.upload import Batch
-from p2pfs.store.blocks import direct_io
+from p2pfs.protocol import object_batch, wire
+from p2pfs.protocol.wire import Line
 
 
 def write(services: Services, session: Session, line: Line) -> None:

@@ -8,25 +8,25 @@ from collections.abc import Iterator
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.conversion import Backlog
-from p2pfs.core.json_records import between, encode
-from p2pfs.core.meta import pins as pin_records
-from p2pfs.core.meta.pins import Pin
-from p2pfs.core.protection import Protection
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.repair.rate_limit import pause_after
+from p2pfs.base.rate_limit import pause_after
+from p2pfs.catalog import pin_versions
+from p2pfs.catalog import pins as pin_records
+from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.protection import Protection
+from p2pfs.catalog.replicated_catalog import BATCH
+from p2pfs.content.progress import Work, report_progress
+from p2pfs.conversion.pending_records import PAGE
+from p2pfs.conversion.rules import Backlog
+from p2pfs.formats.json_records import between, encode
+from p2pfs.formats.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.content.redundancy_policy import require_capacity
 from p2pfs.node.conversion.marking import mark, require_space, select, selected, still_pending
 from p2pfs.node.handlers.requests import MAX_REPLICAS
-from p2pfs.node.meta import pin_versions
-from p2pfs.node.meta.pending_records import PAGE
-from p2pfs.node.meta.replicated_catalog import BATCH
 from p2pfs.node.pins.resolve_ref import Resolver, resolve
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.progress import Work, report_progress
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 POLL_S = 0.5
 PAUSE_FACTOR = 5

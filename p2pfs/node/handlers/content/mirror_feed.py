@@ -6,15 +6,15 @@ import bisect
 from contextlib import closing
 
 from p2pfs import errors
-from p2pfs.core.mirror.messages import FRAME, MAX_PULLED, Follow, Page
-from p2pfs.core.protocol import block_batch, wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.content.reading.read_ahead import ReadAhead
+from p2pfs.mirror.messages import FRAME, MAX_PULLED, Follow, Page
 from p2pfs.net.handler_session import Session
+from p2pfs.net.pacing.sending import Chunks
 from p2pfs.node.handlers.responses import send_parts
 from p2pfs.node.mirror import feed
-from p2pfs.node.reading.read_ahead import ReadAhead
 from p2pfs.node.services import Services
-from p2pfs.pacing.sending import Chunks
+from p2pfs.protocol import block_batch, wire
+from p2pfs.protocol.wire import Line
 
 
 def follow(services: Services, session: Session, line: Line) -> None:

@@ -12,20 +12,20 @@ from functools import cache, partial
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets.encryption import is_managed
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol import block_batch, wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.crypt.encrypted_content import EncryptedContent, Headers
+from p2pfs.buckets.encryption import is_managed
+from p2pfs.buckets.master_keys.object_keys import content_of
+from p2pfs.content.progress import report_progress
+from p2pfs.content.reading.file_download import FileDownload
+from p2pfs.content.reading.read_ahead import ReadAhead
+from p2pfs.content.reading.reader import CarExport, Chunks
+from p2pfs.formats.crypt.encrypted_content import EncryptedContent, Headers
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.net.server import Session
-from p2pfs.node.buckets.encryption import content_of
 from p2pfs.node.handlers.requests import find, find_plain
 from p2pfs.node.handlers.responses import Read, decode_head, plaintext, reply_paced, send_directly, send_parts
-from p2pfs.node.reading.file_download import FileDownload
-from p2pfs.node.reading.read_ahead import ReadAhead
-from p2pfs.node.reading.reader import CarExport, Chunks
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.progress import report_progress
+from p2pfs.protocol import block_batch, wire
+from p2pfs.protocol.wire import Line
 
 _headers: Headers = {}
 

@@ -7,22 +7,22 @@ from collections.abc import Iterable
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets import encryption
-from p2pfs.core.buckets.names import SCHEME, split_name
-from p2pfs.core.buckets.rows import object_of
-from p2pfs.core.gitignore import decode_path
-from p2pfs.core.ipld import dag
-from p2pfs.core.ipld.cid import RAW
-from p2pfs.core.meta.pin_notes import PinNotes
-from p2pfs.core.meta.tree_size import content_size
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.buckets import encryption
+from p2pfs.buckets.names import SCHEME, split_name
+from p2pfs.buckets.rows import object_of
+from p2pfs.catalog.pin_notes import PinNotes
+from p2pfs.catalog.tree_size import content_size
+from p2pfs.formats.ipld import dag
+from p2pfs.formats.ipld.cid import RAW
+from p2pfs.local.gitignore import decode_path
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import find, find_plain
 from p2pfs.node.handlers.responses import send_rows
 from p2pfs.node.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.node.services import Services
 from p2pfs.node.status.explain import ExplainReport, protection_of
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 
 def stat_object(services: Services, session: Session, line: Line) -> None:

@@ -6,15 +6,14 @@ import functools
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.ipld import car
-from p2pfs.core.ipld.balanced import Block, DagLink
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.multihash import SHA2_256, code_of, digest_of
-from p2pfs.core.meta.pin_notes import PinNotes
-from p2pfs.core.meta.pins import MAX_COUNT, Pin
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.catalog.pin_notes import PinNotes
+from p2pfs.catalog.pins import MAX_COUNT, Pin
+from p2pfs.content.upload import Upload
+from p2pfs.formats.ipld import car
+from p2pfs.formats.ipld.balanced import Block, DagLink
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import SHA2_256, code_of, digest_of
+from p2pfs.formats.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.content.pin_upload import coding_fields, commit_pins, new_pin, written_replicas
 from p2pfs.node.content.redundancy_policy import requested_policy, require_capacity
@@ -22,7 +21,8 @@ from p2pfs.node.content.store_records import PartReader, RecordParser, ingest_pr
 from p2pfs.node.handlers.requests import check_pin_name, effective_rights, read_options
 from p2pfs.node.pins import retention
 from p2pfs.node.services import Services
-from p2pfs.node.upload import Upload
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 
 def store(services: Services, session: Session, line: Line) -> None:

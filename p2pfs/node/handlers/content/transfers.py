@@ -5,11 +5,11 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import Handler
 from p2pfs.node.services import ActiveTransfer, Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 MAX_TRANSFERS = 1000
 TRANSFER_KINDS = {

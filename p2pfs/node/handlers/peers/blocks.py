@@ -9,16 +9,16 @@ import contextlib
 from collections.abc import Sequence
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.protocol import block_batch, stripe_messages, wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.redundancy import is_map_cid
-from p2pfs.core.stripes.stripe_map import MAX_STRIPES, MapBlock, cuts_in, encode
+from p2pfs.content.slots import Slots, read_local
+from p2pfs.disks.blocks import direct_io
+from p2pfs.disks.set.stripe_disks import Placed, StripeBlock
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.redundancy import is_map_cid
+from p2pfs.formats.stripes.stripe_map import MAX_STRIPES, MapBlock, cuts_in, encode
 from p2pfs.net.server import Session
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.slots import Slots, read_local
-from p2pfs.store.blocks import direct_io
-from p2pfs.store.disks.stripe_disks import Placed, StripeBlock
+from p2pfs.protocol import block_batch, stripe_messages, wire
+from p2pfs.protocol.wire import Line
 
 MAX_HAVE_CIDS = 4096
 """Maximum number of CIDs in one HAVE."""

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from p2pfs import errors, green
-from p2pfs.core.meta.pins import PARTITIONS, in_batches, split_digests
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.catalog import snapshot
+from p2pfs.catalog.anti_entropy import format_digests
+from p2pfs.catalog.pins import PARTITIONS, in_batches, split_digests
+from p2pfs.catalog.replicated_catalog import BATCH
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import member_id
-from p2pfs.node.meta import catalog_snapshot
-from p2pfs.node.meta.anti_entropy import format_digests
-from p2pfs.node.meta.replicated_catalog import BATCH
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 
 def pin(services: Services, session: Session, line: Line) -> None:
@@ -55,7 +55,7 @@ def catalog_page(services: Services, session: Session, line: Line) -> None:
     """CATALOG: stream a page of the catalog's records in key order, after the given record."""
     replicated_catalog = services.replicated_catalog
     last = next(iter(replicated_catalog.parse_records(session.body())), None)
-    records_left, bytes_left = catalog_snapshot.PAGE_RECORDS, catalog_snapshot.PAGE_BYTES
+    records_left, bytes_left = snapshot.PAGE_RECORDS, snapshot.PAGE_BYTES
     while records_left and bytes_left > 0:
         records = replicated_catalog.run(replicated_catalog.catalog.records_after, last, min(BATCH, records_left))
         records = next(in_batches(records, BATCH), [])

@@ -5,12 +5,12 @@ from __future__ import annotations
 import time
 
 from p2pfs import errors
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.requests import Handler, member_id
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 UNCHECKED_VERBS = ("HELLO", "PING", "MEMBERS")
 """HELLO is how a node is checked, and gossip is judged by the row that it brings."""

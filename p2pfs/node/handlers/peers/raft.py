@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from p2pfs import errors
-from p2pfs.core.meta.ledger import Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.ledger.rows import Txn
 from p2pfs.net.handler_session import Session
 from p2pfs.node.handlers.requests import member_id
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 
 def raft_message(services: Services, session: Session, line: Line) -> None:

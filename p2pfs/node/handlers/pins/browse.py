@@ -7,19 +7,19 @@ from typing import Annotated, Any, Literal, NamedTuple
 
 import xxhash
 
-from p2pfs.core.buckets.names import is_utf8
-from p2pfs.core.buckets.rows import OBJECT, VERSION, object_of
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import INLINE, decode, satisfies
-from p2pfs.core.meta.folder_scan import Entry, Scan, scan_folder
-from p2pfs.core.meta.ledger import MIN_VERSION, RowKey
-from p2pfs.core.meta.pins import MAX_VERSIONS, Pin
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.buckets.folder_scan import Entry, Scan, scan_folder
+from p2pfs.buckets.names import is_utf8
+from p2pfs.buckets.rows import OBJECT, VERSION, object_of
+from p2pfs.catalog.pins import MAX_VERSIONS, Pin
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import INLINE, decode, satisfies
+from p2pfs.ledger.rows import MIN_VERSION, RowKey
+from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.net.server import Session
 from p2pfs.node.pins.listing import MAX_PINS, grace_start_ms, local_type, restorable_until
 from p2pfs.node.services import Services
-from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 ROW_KINDS = {"live": (OBJECT,), "removed": (VERSION,), "any": (OBJECT, VERSION)}
 """For each `state`, the ledger rows in which its keys are found."""

@@ -11,29 +11,29 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.core.gitignore import decode_path
-from p2pfs.core.ipld import branch, dag
-from p2pfs.core.ipld.balanced import Block, DagLink
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ipld.directory import DirEntry, build_directory
-from p2pfs.core.ipld.directory_edit import Change, edit_tree
-from p2pfs.core.json_records import decode
-from p2pfs.core.meta.pin_notes import PinNotes
-from p2pfs.core.meta.pins import Pin, check_name
-from p2pfs.core.meta.tree_size import content_size
-from p2pfs.core.protection import Protection
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.redundancy import Redundancy
-from p2pfs.core.source.notes import SourceNotes
+from p2pfs.catalog import pin_versions
+from p2pfs.catalog.pin_notes import PinNotes
+from p2pfs.catalog.pins import Pin, check_name
+from p2pfs.catalog.protection import Protection
+from p2pfs.catalog.tree_size import content_size
+from p2pfs.content.ingest import Ingest
+from p2pfs.formats.ipld import branch, dag
+from p2pfs.formats.ipld.balanced import Block, DagLink
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.directory import DirEntry, build_directory
+from p2pfs.formats.ipld.directory_edit import Change, edit_tree
+from p2pfs.formats.json_records import decode
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.source_notes import SourceNotes
+from p2pfs.local.gitignore import decode_path
 from p2pfs.net.server import Session
 from p2pfs.node.content.pin_upload import commit_pins, creation_time
 from p2pfs.node.content.store_records import ingest_progress
 from p2pfs.node.handlers.requests import effective_rights, read_options
-from p2pfs.node.meta import pin_versions
 from p2pfs.node.pins.retention import with_notes
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.ingest import Ingest
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 MAX_WAIT_S = 600.0
 """How long a change waits for other changes to the same name."""

@@ -6,16 +6,16 @@ import itertools
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from p2pfs.core.buckets.rows import OBJECT, VERSION
-from p2pfs.core.meta.folder_scan import MAX_BATCH, PAGE_BYTES, position_after, walk
-from p2pfs.core.meta.ledger import MIN_VERSION, Row, RowKey
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.folder_pages import FolderRequest
-from p2pfs.core.protocol.wire import Line
+from p2pfs.buckets.bucket_objects import listed_objects
+from p2pfs.buckets.folder_pages import FolderRequest
+from p2pfs.buckets.folder_scan import MAX_BATCH, PAGE_BYTES, position_after, walk
+from p2pfs.buckets.rows import OBJECT, VERSION
+from p2pfs.ledger.rows import MIN_VERSION, Row, RowKey
+from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.net.server import Session
-from p2pfs.node.buckets.bucket_objects import listed_objects
 from p2pfs.node.services import Services
-from p2pfs.store.meta.ledger_reader import LedgerReader
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 Item = TypeVar("Item")
 Fields = dict[str, Any]

@@ -11,18 +11,18 @@ from itertools import chain, pairwise
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import Count, decode
-from p2pfs.core.meta.pins import MAX_NAME_BYTES, Pin
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
+from p2pfs.catalog import pin_versions
+from p2pfs.catalog.pin_versions import check_pattern
+from p2pfs.catalog.pins import MAX_NAME_BYTES, Pin
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import Count, decode
 from p2pfs.net.server import Session
 from p2pfs.node.handlers.responses import send_rows
-from p2pfs.node.meta import pin_versions
-from p2pfs.node.meta.pin_versions import check_pattern
 from p2pfs.node.pins.find_version import find_to_restore
 from p2pfs.node.pins.listing import MAX_PINS, grace_start_ms, local_type, pin_row, restorable_until
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 PAGE_BYTES = 1024 * 1024
 """Size limit of a page. With long names, a page can end before it has `limit` entries."""

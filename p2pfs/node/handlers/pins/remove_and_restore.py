@@ -8,22 +8,22 @@ from collections.abc import Iterable, Iterator
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.names import SCHEME, split_version
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.json_records import between, decode
-from p2pfs.core.meta.pins import Pin, beyond_newest
-from p2pfs.core.protection import Protection
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.wire import Line
-from p2pfs.core.redundancy import Redundancy
+from p2pfs.buckets.names import SCHEME, split_version
+from p2pfs.catalog import pin_versions
+from p2pfs.catalog.pins import Pin, beyond_newest
+from p2pfs.catalog.protection import Protection
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import between, decode
+from p2pfs.formats.redundancy import Redundancy
 from p2pfs.net.server import Session
 from p2pfs.node.content.pin_upload import commit_pins
 from p2pfs.node.content.store_records import ingest_progress
 from p2pfs.node.handlers.responses import send_rows
-from p2pfs.node.meta import pin_versions
 from p2pfs.node.pins.find_version import find_to_restore
 from p2pfs.node.pins.resolve_ref import Resolver
 from p2pfs.node.services import Services
+from p2pfs.protocol import wire
+from p2pfs.protocol.wire import Line
 
 GLOB_CHARS = frozenset("*?[")
 MAX_RESPONSE_BYTES = wire.MAX_MESSAGE // 2

@@ -13,15 +13,15 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 from xml.etree.ElementTree import Element, tostring
 
-from p2pfs.core.buckets import lifecycle
-from p2pfs.core.buckets.encryption import SSE_S3
-from p2pfs.core.buckets.names import NAME_RULE, is_bucket_name
-from p2pfs.core.buckets.object_lock import AFTER_HOLD, DAY_MS
-from p2pfs.core.buckets.rows import BucketInfo, dump_value
-from p2pfs.core.mirror.omissions import ACCOUNT_BLOCK, DEFAULT_EVENT_HOLDS, WIDER_DENIES, Omissions
+from p2pfs.buckets import lifecycle
+from p2pfs.buckets.encryption import SSE_S3
+from p2pfs.buckets.names import NAME_RULE, is_bucket_name
+from p2pfs.buckets.object_lock import AFTER_HOLD, DAY_MS
+from p2pfs.buckets.rows import BucketInfo, dump_value
+from p2pfs.mirror.omissions import ACCOUNT_BLOCK, DEFAULT_EVENT_HOLDS, WIDER_DENIES, Omissions
 from p2pfs.node.mirror.s3.listing import Keys, Version
 from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server, Strings
-from p2pfs.s3_formats import cors_xml, encryption_config, lifecycle_xml, object_lock_xml
+from p2pfs.s3_formats import cors_rules, encryption_config, lifecycle_xml, object_lock_xml
 from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.access.public_access import BLOCK_SETTINGS, read_ownership
 from p2pfs.s3_formats.error_codes import S3Error
@@ -125,7 +125,7 @@ class Translator:
             "versioning": ("versioning", self.versioning), "object-lock": ("lock", self.lock),
             "encryption": ("encryption", self.encryption), "policy": ("policy", self.policy),
             "publicAccessBlock": ("block", _block), "ownershipControls": ("ownership", _ownership),
-            "lifecycle": ("lifecycle", self.lifecycle), "cors": ("cors", self._optional("CORS", cors_xml.read_rules)),
+            "lifecycle": ("lifecycle", self.lifecycle), "cors": ("cors", self._optional("CORS", cors_rules.read_rules)),
             "tagging": ("tags", self._optional("tags", lambda it: read_tagging(it, MAX_BUCKET_TAGS))),
             "website": ("website", self._optional("website", read_website)),
         }

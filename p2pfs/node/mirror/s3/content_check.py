@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-from p2pfs.core.buckets.encryption import SSE_S3
-from p2pfs.core.checksums import Hash
+from p2pfs.buckets.encryption import SSE_S3
+from p2pfs.formats.checksums import Hash
 from p2pfs.node.mirror.s3.listing import Version
 from p2pfs.node.mirror.s3.server import Failed, Strings
 from p2pfs.s3_formats import encryption_config

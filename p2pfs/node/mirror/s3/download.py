@@ -9,17 +9,20 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.core.buckets import encryption
-from p2pfs.core.buckets.rows import Object, pack_sizes
-from p2pfs.core.ipld.balanced import DagLink
-from p2pfs.core.ipld.chunker import Chunker
-from p2pfs.core.ipld.import_profile import profile
-from p2pfs.core.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.core.mirror.omissions import OBJECT_KEYS
-from p2pfs.core.redundancy import redundancy_fields
-from p2pfs.core.stripes.pieces import MIN_CONTENT_BYTES
-from p2pfs.crypt import segments
-from p2pfs.node.buckets.encryption import encrypt_small
+from p2pfs.buckets import encryption
+from p2pfs.buckets.master_keys.object_keys import encrypt_small
+from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY
+from p2pfs.buckets.rows import Object, pack_sizes
+from p2pfs.content.ingest import Ingest
+from p2pfs.content.leaf_ingest import FileIngest
+from p2pfs.disks.buffers import SMALL
+from p2pfs.formats.crypt import segments
+from p2pfs.formats.ipld.balanced import DagLink
+from p2pfs.formats.ipld.chunker import Chunker
+from p2pfs.formats.ipld.import_profile import profile
+from p2pfs.formats.redundancy import redundancy_fields
+from p2pfs.formats.stripes.pieces import MIN_CONTENT_BYTES
+from p2pfs.mirror.omissions import OBJECT_KEYS
 from p2pfs.node.content.redundancy_policy import bucket_policy
 from p2pfs.node.mirror.copy import Copy
 from p2pfs.node.mirror.s3.content_check import ContentCheck, part_count
@@ -29,9 +32,6 @@ from p2pfs.node.mirror.s3.plan import KeyPlan
 from p2pfs.node.mirror.s3.server import UNREADABLE
 from p2pfs.node.mirror.source import capacity_bytes, for_each, too_large
 from p2pfs.node.services import Services
-from p2pfs.node.transfer.buffers import SMALL
-from p2pfs.node.transfer.ingest import Ingest
-from p2pfs.node.transfer.leaf_ingest import FileIngest
 
 STREAMS = 16
 """Downloads at once. Each has a buffer of its own, of up to 2 MiB, so a slow source holds none of the pool's."""

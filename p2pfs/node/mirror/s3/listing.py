@@ -10,7 +10,7 @@ from urllib.parse import unquote_plus
 from xml.etree.ElementTree import Element
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import NULL_VERSION
+from p2pfs.buckets.rows import NULL_VERSION
 from p2pfs.node.mirror.s3.server import REGION, Failed, Server
 from p2pfs.s3_formats.xml_documents import flag_at, number_at, read, unquote_etag, value_at
 

@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.core.buckets.encryption import SSE_KMS, SSE_S3
-from p2pfs.core.buckets.object_lock import AFTER_HOLD
-from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.core.master_keys.wrapping import key_name
-from p2pfs.core.mirror.omissions import EVENT_HOLDS, OBJECT_GRANTS, Omissions
+from p2pfs.buckets.encryption import SSE_KMS, SSE_S3
+from p2pfs.buckets.master_keys.wrapping import key_name
+from p2pfs.buckets.object_lock import AFTER_HOLD
+from p2pfs.buckets.rows import BucketInfo
+from p2pfs.mirror.omissions import EVENT_HOLDS, OBJECT_GRANTS, Omissions
 from p2pfs.node.mirror.s3.bucket_settings import NOT_CONFIGURED, has_grants, lock_of
 from p2pfs.node.mirror.s3.content_check import stored_checksums
 from p2pfs.node.mirror.s3.listing import Keys, Version, list_keys

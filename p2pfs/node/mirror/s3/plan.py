@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import (
+from p2pfs.buckets.rows import (
     NULL_VERSION,
     OBJECT,
     VERSION,
@@ -17,11 +17,11 @@ from p2pfs.core.buckets.rows import (
     object_of,
     version_number,
 )
-from p2pfs.core.meta.ledger import MAX_SEQ, MIN_VERSION, Row, RowKey, value_of
-from p2pfs.core.mirror.source_rows import REDUNDANCY_FIELDS, checked, is_same
-from p2pfs.node.meta.ledger_bulk import pages
+from p2pfs.ledger.bulk import pages
+from p2pfs.ledger.rows import MAX_SEQ, MIN_VERSION, Row, RowKey, value_of
+from p2pfs.ledger.storage.reader import LedgerReader
+from p2pfs.mirror.source_rows import REDUNDANCY_FIELDS, checked, is_same
 from p2pfs.node.mirror.s3.listing import Version
-from p2pfs.store.meta.ledger_reader import LedgerReader
 
 PAGE_ROWS = 1000
 

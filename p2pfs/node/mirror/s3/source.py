@@ -7,14 +7,15 @@ import itertools
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, BucketInfo, bucket_row_key, object_of
-from p2pfs.core.ipld.cid import CID
-from p2pfs.core.ledger_merge import Scope
-from p2pfs.core.meta.ledger import MAX_KEY_BYTES, Row, RowKey, value_of
-from p2pfs.core.mirror import history
-from p2pfs.core.mirror.messages import Coverage
-from p2pfs.core.mirror.omissions import BUCKET_KEYS, UNCONFIRMED, Omissions
-from p2pfs.core.mirror.source_rows import checked
+from p2pfs.backup.ledger_merge import Scope
+from p2pfs.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, BucketInfo, bucket_row_key, object_of
+from p2pfs.content.stripes.find_blocks import find_incomplete
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.ledger.rows import MAX_KEY_BYTES, Row, RowKey, value_of
+from p2pfs.mirror import history
+from p2pfs.mirror.messages import Coverage
+from p2pfs.mirror.omissions import BUCKET_KEYS, UNCONFIRMED, Omissions
+from p2pfs.mirror.source_rows import checked
 from p2pfs.node.mirror.copy import MAX_BUCKETS, Copy, batched
 from p2pfs.node.mirror.s3.bucket_settings import MinioAccount, Total, read_bucket
 from p2pfs.node.mirror.s3.content_check import part_count
@@ -25,7 +26,6 @@ from p2pfs.node.mirror.s3.plan import KeyPlan
 from p2pfs.node.mirror.s3.server import UNREADABLE, Failed, Server
 from p2pfs.node.mirror.source import Depth, Period, for_each
 from p2pfs.node.mirror.view import BY_NAME
-from p2pfs.node.stripes.find_blocks import find_incomplete
 
 PAGES = 2
 """Pages of a listing in work at once, so that the last download of one does not leave the link idle."""

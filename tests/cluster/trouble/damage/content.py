@@ -12,7 +12,7 @@ from pathlib import Path
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import ACCESS, S3Client, S3Response, make_key
 from p2pfs import Client, errors
-from p2pfs.core.redundancy import Coding
+from p2pfs.formats.redundancy import Coding
 from p2pfs.s3_formats import encryption_config
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"

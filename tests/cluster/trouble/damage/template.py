@@ -13,16 +13,16 @@ from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.raft import await_voters
 from p2pfs import Client
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.status.capacity_trend import SpaceSample
-from p2pfs.core.status.history import Event
-from p2pfs.store.datadir import WITH_LEDGER, has_feature
-from p2pfs.store.meta.catalog_dump import write_snapshot
-from p2pfs.store.metadata_copy.disk_copy import JOURNALS, LEDGER, read_manifests
-from p2pfs.store.record_file import CAPACITY, HISTORY
+from p2pfs.catalog.catalog_dump import write_snapshot
+from p2pfs.disks.datadir import WITH_LEDGER, has_feature
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.health.capacity_trend import SpaceSample
+from p2pfs.health.history import Event
+from p2pfs.health.record_file import CAPACITY, HISTORY
+from p2pfs.metadata_copy.disk_copy import JOURNALS, LEDGER, read_manifests
 from tests.cluster.trouble.damage.content import Content
 from tests.cluster.trouble.disks import is_settled
-from tests.unit.store.blocks.old_log import write_log
+from tests.unit.disks.blocks.old_log import write_log
 
 STOPS = ("stopped", "killed")
 WAIT_S = 90.0

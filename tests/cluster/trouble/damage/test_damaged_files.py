@@ -23,7 +23,7 @@ import pytest
 
 from devtools.harness.cluster import ROOT, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.store.metadata_copy.disk_copy import read_entry, read_manifests
+from p2pfs.metadata_copy.disk_copy import read_entry, read_manifests
 from tests.cluster.trouble.damage.faults import KINDS, damage
 from tests.cluster.trouble.damage.template import STOPS, WAIT_S, Template, is_copied
 from tests.cluster.trouble.lost_data_dir import command, lose_data_dir
@@ -84,7 +84,7 @@ FILE_GROUPS = {
 WITHOUT_CONTENT = ("control.sock", "catalog.accept-loss", "webhook-*.token")
 """A socket, a file whose content is never read, and files that are written from the environment before each use."""
 DURING_A_REBUILD = ("ledger.sqlite.new",)
-"""Left only by a crash between two renames; tests/unit/store/meta/test_ledger_recovery.py covers damage to it."""
+"""Left only by a crash between two renames; tests/unit/ledger/storage/test_ledger_recovery.py covers damage to it."""
 ONLY_COMPARED = ("restored-kit", "root-key")
 """Left by `restore` and by `p2pfs-node s3`. Any damage reads as another kit, or as a key that does not exist."""
 

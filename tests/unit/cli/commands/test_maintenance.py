@@ -18,8 +18,8 @@ from p2pfs.cli.output import Output, ProgressStep
 from p2pfs.client import Client
 from p2pfs.client.answers import Listed, Removed
 from p2pfs.client.reports import AuditStep
-from p2pfs.core.ipld import cid as core_cid
-from p2pfs.core.protocol import wire
+from p2pfs.formats.ipld import cid as core_cid
+from p2pfs.protocol import wire
 from tests.unit.cli.runner import Runner, on_terminal
 from tests.unit.client import fake_maintenance
 from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid

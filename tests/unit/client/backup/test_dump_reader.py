@@ -11,9 +11,9 @@ from devtools.fuzz.backup import parse_dump
 from devtools.fuzz.harness import CORPUS
 from p2pfs import errors
 from p2pfs.client.backup.directory_layout import BackupFolder
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import DIGEST_SIZES, multihash
-from p2pfs.store import layout
+from p2pfs.disks import layout
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import DIGEST_SIZES, multihash
 
 EXPORT, SECOND_COPY = ((CORPUS / "ledger-dump" / name).read_bytes() for name in ("export", "second-copy"))
 

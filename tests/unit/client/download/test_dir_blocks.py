@@ -9,10 +9,10 @@ import pytest
 from p2pfs.client.download.dir_blocks import BATCH_SIZE, MAX_PREFETCHED, DirectoryBlocks
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.core.ipld import dagpb
-from p2pfs.core.ipld.cid import CID, DAG_PB
-from p2pfs.core.ipld.multihash import SHA2_256, Multihash, multihash
-from p2pfs.core.protocol import block_batch
+from p2pfs.formats.ipld import dagpb
+from p2pfs.formats.ipld.cid import CID, DAG_PB
+from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash
+from p2pfs.protocol import block_batch
 
 COUNT = 3 * BATCH_SIZE
 

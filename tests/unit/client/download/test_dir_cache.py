@@ -9,10 +9,10 @@ import pytest
 
 from p2pfs.client.download import local_caches
 from p2pfs.client.download.local_caches import DirectoryCache, HashCache, clock_ns, content_tag
-from p2pfs.core.ipld import hamt
-from p2pfs.core.ipld.cid import CID, DAG_PB
-from p2pfs.core.ipld.dagpb import PBLink
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
+from p2pfs.formats.ipld import hamt
+from p2pfs.formats.ipld.cid import CID, DAG_PB
+from p2pfs.formats.ipld.dagpb import PBLink
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
 BLOCKS = {CID(DAG_PB, multihash(SHA2_256, block)): block for block in (b"one", b"two")}
 ONE, TWO = BLOCKS

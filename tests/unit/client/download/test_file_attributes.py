@@ -15,7 +15,7 @@ import pytest
 from p2pfs import Client, errors
 from p2pfs.client import part_files
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, parse_attrs
-from p2pfs.core.ipld.unixfs import encode_attributes
+from p2pfs.formats.ipld.unixfs import encode_attributes
 from tests.unit.client.fake_node import (
     FakeConnection,
     FakeNode,

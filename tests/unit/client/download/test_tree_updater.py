@@ -14,9 +14,9 @@ from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.local_caches import HashCache, content_tag
 from p2pfs.client.download.update import atomic_replace, tree_updater
 from p2pfs.client.download.update.tree_updater import TreeUpdater
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.source.origin import Origin
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.local.origin import Origin
 
 TAG = content_tag(CID(RAW, multihash(SHA2_256, b"1")))
 

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from p2pfs import Client, errors, local_tree
+from p2pfs import Client, errors
 from p2pfs.client.upload.exclude import build_selection
-from p2pfs.core.file_selection import FileSelection
+from p2pfs.local import tree_walk
+from p2pfs.local.file_selection import FileSelection
 from tests.unit.cli.runner import Runner, on_terminal
 from tests.unit.client.fake_node import FakeNode
 
@@ -52,7 +53,7 @@ def test_files_of_patterns_are_read_as_people_save_them(home: Path, encoding: st
     lines = home.parent / "lines"
     lines.write_bytes(f"# mine{end}*.o{end}cache/{end}übrig{end}".encode(encoding))
     names = [
-        event.name for event in local_tree.scan(home, build_selection(home, exclude_from=lines)) if event.kind == "file"
+        event.name for event in tree_walk.scan(home, build_selection(home, exclude_from=lines)) if event.kind == "file"
     ]
     assert names == [b"notes.txt", b"main.c"]
 
@@ -69,7 +70,7 @@ def test_ineffective_patterns_are_errors(home: Path) -> None:
 
 def scanned(path: str | Path, **options: Any) -> FileSelection:
     selection = build_selection(path, **options)
-    list(local_tree.scan(path, selection))
+    list(tree_walk.scan(path, selection))
     return selection
 
 
@@ -103,7 +104,7 @@ def test_a_typed_pattern_excludes_the_file_that_it_means(
 def test_a_missed_file_is_never_sent(home: Path) -> None:
     sent: list[bytes] = []
     with pytest.raises(errors.UsageError):
-        sent.extend(it.name for it in local_tree.scan(home, build_selection(home, exclude="home/notes.txt")))
+        sent.extend(it.name for it in tree_walk.scan(home, build_selection(home, exclude="home/notes.txt")))
     assert b"a.o" in sent
     assert b"notes.txt" not in sent
 
@@ -180,7 +181,7 @@ def test_one_file_system_keeps_only_the_mount_point(home: Path, monkeypatch: pyt
 
     monkeypatch.setattr(os, "lstat", lambda path: on_other_device(lstat(path)))
     monkeypatch.setattr(os, "fstat", lambda fd: on_other_device(fstat(fd)))
-    events = local_tree.scan(home, FileSelection(one_file_system=True))
+    events = tree_walk.scan(home, FileSelection(one_file_system=True))
     paths = {os.path.relpath(event.path, os.fsencode(home)) for event in events}
     assert b"cache" in paths
     assert b"cache/x" not in paths

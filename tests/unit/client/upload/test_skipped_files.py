@@ -12,8 +12,8 @@ import pytest
 from p2pfs import Client, errors
 from p2pfs.client.download.decrypt import read_index
 from p2pfs.client.download.encrypted_metadata import read_attributes
-from p2pfs.core.protocol import wire
-from p2pfs.crypt.links import EncryptedLink as SealedLink
+from p2pfs.formats.crypt.links import EncryptedLink as SealedLink
+from p2pfs.protocol import wire
 from tests.unit.cli.runner import Runner, on_terminal
 from tests.unit.client.fake_node import FakeNode, random_bytes
 
@@ -43,7 +43,7 @@ def home(here: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         monkeypatch.chdir(home)
         agent.bind("agent")
         monkeypatch.chdir(here)
-        monkeypatch.setattr("p2pfs.local_tree.os.open", refuse)
+        monkeypatch.setattr("p2pfs.local.tree_walk.os.open", refuse)
         yield home
 
 

@@ -9,18 +9,18 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-from p2pfs.core.auth.principal import ANONYMOUS
-from p2pfs.core.buckets.rows import BucketInfo, Object, ObjectContent
-from p2pfs.core.meta.ledger import Row, RowKey, Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.uploads import UploadRequest, Written
+from p2pfs.access.principal import ANONYMOUS
+from p2pfs.buckets.rows import BucketInfo, Object, ObjectContent
+from p2pfs.buckets.uploads import UploadRequest, Written
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.s3.request import S3Request
+from p2pfs.ledger.rows import Row, RowKey, Txn
+from p2pfs.ledger.storage.reader import LedgerReader
+from p2pfs.ledger.storage.writer import Ledger
 from p2pfs.node.handlers.buckets.ledger_rows import run_queries
 from p2pfs.node.ledger_rules import ledger_rules
-from p2pfs.store.meta.ledger_reader import LedgerReader
-from p2pfs.store.meta.ledger_writer import Ledger
+from p2pfs.protocol import wire
 
 BUCKET = "bucket"
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 
-from p2pfs.crypt.segments import HEADER_BYTES, TAG_BYTES
+from p2pfs.formats.crypt.segments import HEADER_BYTES, TAG_BYTES
 from p2pfs.gateway.buckets import sse_c
 
 MIB = 1024 * 1024

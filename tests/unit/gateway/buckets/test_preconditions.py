@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.preconditions import DeleteConditions, write_check
 from p2pfs.s3_formats.error_codes import S3Error
 

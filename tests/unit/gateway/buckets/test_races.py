@@ -11,13 +11,13 @@ from typing import Any, cast
 
 import pytest
 
-from p2pfs.core.buckets.rows import PART, UPLOAD, Object, bucket_row_key, upload_number
-from p2pfs.core.ipld.cid import CID, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.ledger import RowKey, Txn
+from p2pfs.buckets.rows import PART, UPLOAD, Object, bucket_row_key, upload_number
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
 from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.s3.handlers import access_control, bucket_settings, list_objects, multipart, object_lock
+from p2pfs.ledger.rows import RowKey, Txn
 from p2pfs.s3_formats.error_codes import S3Error
 from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
 

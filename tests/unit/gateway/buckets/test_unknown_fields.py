@@ -8,13 +8,13 @@ from typing import Any, cast
 
 import pytest
 
-from p2pfs.core.buckets.rows import OBJECT, VERSION, Object, bucket_row_key
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.buckets.rows import OBJECT, VERSION, Object, bucket_row_key
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.s3.handlers import object_lock
 from p2pfs.gateway.s3.request import S3Request
+from p2pfs.ledger.rows import RowKey
 from p2pfs.s3_formats.error_codes import S3Error
-from tests.unit.core.buckets.fake_ledger import NAME, FakeLedger
+from tests.unit.buckets.fake_ledger import NAME, FakeLedger
 from tests.unit.gateway.fake_node import node_with
 
 LATER = {"later": {"a": 1}, "is_later": False}

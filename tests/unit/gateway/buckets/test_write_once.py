@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from p2pfs.core.buckets.object_lock import COMPLIANCE, DAY_MS, GOVERNANCE
+from p2pfs.buckets.object_lock import COMPLIANCE, DAY_MS, GOVERNANCE
 from p2pfs.s3_formats.error_codes import S3Error
 from tests.unit.gateway.buckets.local_node import LocalNode
 

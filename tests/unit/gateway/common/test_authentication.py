@@ -10,11 +10,11 @@ from werkzeug.test import EnvironBuilder
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.core.auth.revocations import LOGIN_LEASE_S
-from p2pfs.core.auth.rights import ROLES, Right
+from p2pfs.access.revocations import LOGIN_LEASE_S
 from p2pfs.gateway.common import ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator, is_from_this_machine
 from p2pfs.gateway.common.node_client import Admitted
+from p2pfs.protocol.rights import ROLES, Right
 
 NOTHING = Right(0)
 COOKIE = "p2pfs-4880=good"

@@ -9,7 +9,7 @@ from typing import cast
 import pytest
 from werkzeug.test import Client
 
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.common import ttl_cache
 from p2pfs.gateway.common.authentication import Authenticator
 from p2pfs.gateway.common.node_client import Admitted, NodeClient, Resolved

@@ -9,14 +9,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.core.ipld.balanced import Block
-from p2pfs.core.ipld.cid import CID
+from p2pfs.formats.ipld.balanced import Block
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.common import file_names, file_response
 from p2pfs.gateway.http.conditional import ByteRange
 from p2pfs.gateway.ipfs import car_response, headers, html_pages
 from p2pfs.gateway.ipfs.car_response import EntityBytes
 from p2pfs.gateway.ipfs.content_path import ContentPath
-from tests.unit.core.dags import BlockDict, file_node, node, raw
+from tests.unit.formats.ipld.dags import BlockDict, file_node, node, raw
 
 
 @given(st.integers(0, 50), st.integers(0, 60), st.integers(0, 60) | st.none())

@@ -12,16 +12,16 @@ from typing import Any
 
 import pytest
 
-from p2pfs.core.buckets.read_only import claim_key
-from p2pfs.core.buckets.rows import OBJECT, VERSION_KINDS, bucket_row_key, dump_value
-from p2pfs.core.meta.ledger import Row, RowKey, Txn, value_of
-from p2pfs.core.mirror.records import PROGRESS, Mirror, Progress, dump_record
-from p2pfs.node.meta.proposer import check_outcome
+from p2pfs.buckets.read_only import claim_key
+from p2pfs.buckets.rows import OBJECT, VERSION_KINDS, bucket_row_key, dump_value
+from p2pfs.disks.datadir import prepare_data_dir
+from p2pfs.ledger.proposer import check_outcome
+from p2pfs.ledger.rows import Row, RowKey, Txn, value_of
+from p2pfs.ledger.storage.reserve import RESERVE_BYTES
+from p2pfs.mirror.records import PROGRESS, Mirror, Progress, dump_record
 from p2pfs.node.mirror import expiry, promotion
 from p2pfs.node.mirror.copy import Copy
-from p2pfs.store.datadir import prepare_data_dir
-from p2pfs.store.meta.ledger_reserve import RESERVE_BYTES
-from tests.unit.store.meta.outbox_table import Table, delete, put
+from tests.unit.buckets.events.outbox_table import Table, delete, put
 
 BUCKET = Row(bucket_row_key("b"), 0, '{"at":1}')
 

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.ipld.cid import CID, DAG_JSON, DAG_PB, RAW
-from p2pfs.core.ipld.multihash import SHA2_256, multihash
-from p2pfs.core.meta.pins import Pin
+from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.pins import Pin
+from p2pfs.formats.ipld.cid import CID, DAG_JSON, DAG_PB, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.node.pins import find_version as module
 from p2pfs.node.pins.find_version import find_version
-from p2pfs.store.meta.catalog import Catalog
 
 DAY_S = 86400
 
@@ -76,7 +76,7 @@ def test_a_date_is_no_version_where_names_have_dates(catalog: Any, name: str, is
 
 def test_a_long_search_is_refused(catalog: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_SCANNED", 7)
-    monkeypatch.setattr("p2pfs.store.meta.pin_search.MAX_DATED_VERSIONS", 2)
+    monkeypatch.setattr("p2pfs.catalog.pin_search.MAX_DATED_VERSIONS", 2)
     for ref in ("bafk...aaaaaa", "a@2000-01-01Z"):
         with pytest.raises(errors.Refused):
             find_version(catalog, ref)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from p2pfs.gateway.s3.handlers.cors import find_rule
-from p2pfs.s3_formats.cors_xml import read_rules
+from p2pfs.s3_formats.cors_rules import read_rules
 from p2pfs.s3_formats.error_codes import S3Error
 
 

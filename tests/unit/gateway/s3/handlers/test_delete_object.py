@@ -13,12 +13,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from p2pfs.core.auth.principal import ANONYMOUS
-from p2pfs.core.buckets.events import EVENT
-from p2pfs.core.buckets.rows import Object, bucket_row_key
-from p2pfs.core.meta.ledger import ABSENT, EXISTS, Row, RowKey, Txn
-from p2pfs.core.protocol import wire
-from p2pfs.core.protocol.verbs import MAX_MESSAGE
+from p2pfs.access.principal import ANONYMOUS
+from p2pfs.buckets.events.events import EVENT
+from p2pfs.buckets.rows import Object, bucket_row_key
 from p2pfs.gateway.buckets import batch_deletion, batch_transaction
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, Outcome, delete_all
@@ -26,9 +23,12 @@ from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.s3.handlers import list_objects as handlers_list_versions
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.node.meta.proposer import BATCH_BYTES
+from p2pfs.ledger.proposer import BATCH_BYTES
+from p2pfs.ledger.rows import ABSENT, EXISTS, Row, RowKey, Txn
+from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import MAX_MESSAGE
 from p2pfs.s3_formats.error_codes import S3Error
-from tests.unit.core.buckets.fake_ledger import versions_response
+from tests.unit.buckets.fake_ledger import versions_response
 from tests.unit.gateway.fake_node import node_with
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"

@@ -11,10 +11,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.buckets.rows import UPLOAD, Object, next_upload_number, upload_id, upload_number
-from p2pfs.core.meta.ledger import RowKey
+from p2pfs.buckets.rows import UPLOAD, Object, next_upload_number, upload_id, upload_number
 from p2pfs.gateway.s3.handlers import list_objects, multipart
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.ledger.rows import RowKey
 from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
 
 NS = "{http://s3.amazonaws.com/doc/2006-03-01/}"

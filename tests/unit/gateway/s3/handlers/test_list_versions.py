@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.core.buckets.rows import Object
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.s3.handlers import list_objects
 from tests.unit.gateway.buckets.local_node import BUCKET, LocalNode
 

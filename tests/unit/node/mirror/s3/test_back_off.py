@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.buckets.rows import BucketInfo
-from p2pfs.core.mirror.omissions import Omissions
+from p2pfs.buckets.rows import BucketInfo
+from p2pfs.mirror.omissions import Omissions
 from p2pfs.node.mirror.s3 import server as server_module
 from p2pfs.node.mirror.s3.bucket_settings import MinioAccount, read_bucket
 from p2pfs.node.mirror.s3.listing import Version

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs import errors
-from p2pfs.core.mirror.omissions import OBJECT_GRANTS, Omissions
+from p2pfs.mirror.omissions import OBJECT_GRANTS, Omissions
 from p2pfs.node.mirror.s3.bucket_settings import Translator
 from p2pfs.node.mirror.s3.listing import list_keys
 from p2pfs.node.mirror.s3.server import Failed, Server

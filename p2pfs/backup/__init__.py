@@ -1,0 +1,1 @@
+"""The recovery kit, and the merging of exported rows into the ledger."""

@@ -1,0 +1,1 @@
+"""Buckets and objects, as rows of the ledger."""

@@ -1,0 +1,1 @@
+"""Pins, which nodes merge without a leader (docs/internals/CATALOG.md)."""

@@ -1,0 +1,44 @@
+"""The field `notes` of a pin (docs/internals/STORE.md#the-field-notes)."""
+
+from __future__ import annotations
+
+import binascii
+from collections.abc import Collection
+from typing import NamedTuple
+
+from p2pfs import errors
+from p2pfs.formats.source_notes import MAX_BYTES, SourceNotes
+
+
+class PinNotes(NamedTuple):
+    """What a version remembers of its store."""
+
+    is_complete: bool
+    """False if files were skipped, or kept changing."""
+    data: bytes = b""
+    """Encoded `SourceNotes`. Those of encrypted content are encrypted too."""
+
+    def __str__(self) -> str:
+        state = "complete" if self.is_complete else "partial"
+        return f"{state},{binascii.b2a_base64(self.data, newline=False).decode('ascii')}" if self.data else state
+
+    @classmethod
+    def parse(cls, text: object) -> PinNotes:
+        """The inverse of `str`. Raises ProtocolError."""
+        state, _, data = text.partition(",") if isinstance(text, str) and text.isascii() else ("", "", "")
+        try:
+            notes = cls(state == "complete", binascii.a2b_base64(data))
+        except binascii.Error:
+            notes = cls(True)
+        if str(notes) != text or len(notes.data) > MAX_BYTES:
+            raise errors.ProtocolError(f"a catalog record's notes cannot be {ascii(text)[:60]}")
+        return notes
+
+    @classmethod
+    def unscanned(cls, private: tuple[str, ...] = ()) -> PinNotes:
+        """Return the notes of content that no store has scanned, such as an upload over HTTP."""
+        return cls(True, SourceNotes(private=private, has_more_gaps=True).encode())
+
+    def with_gaps(self, paths: Collection[str]) -> PinNotes:
+        """Add what the node itself could not read. That happens only to unencrypted content. Raises Malformed."""
+        return PinNotes(False, SourceNotes.decode(self.data).with_gaps(paths).encode())

@@ -1,0 +1,1 @@
+"""Membership and failure detection as a pure state machine."""

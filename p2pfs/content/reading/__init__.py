@@ -1,0 +1,1 @@
+"""Delivers stored content, verified, to whoever reads it."""

@@ -1,0 +1,1 @@
+"""Writes, reads and rebuilds erasure-coded content (docs/internals/PARITY.md)."""

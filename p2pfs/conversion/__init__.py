@@ -1,0 +1,1 @@
+"""Changes stored content between replicas and parity."""

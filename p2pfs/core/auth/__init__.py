@@ -1,1 +1,0 @@
-"""Roles, permissions, HTTP tokens and invitations."""

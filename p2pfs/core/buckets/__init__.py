@@ -1,1 +1,0 @@
-"""The rules for buckets and objects, which the gateway and the node share."""

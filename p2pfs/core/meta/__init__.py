@@ -1,1 +1,0 @@
-"""Metadata records and their rules: pins, ledger rows, buckets and object lock."""

@@ -1,1 +1,0 @@
-"""The records and rules of mirrors (docs/MIRROR.md)."""

@@ -1,1 +1,0 @@
-"""The wire protocol: its grammar, verbs and batch encodings."""

@@ -1,1 +1,0 @@
-"""Raft as a pure state machine. It orders the changes to the ledger."""

@@ -1,1 +1,0 @@
-"""Repair policy: what the audit and the scrub do, and when."""

@@ -1,1 +1,0 @@
-"""What is known about the local tree that a version was stored from."""

@@ -1,1 +1,0 @@
-"""Cluster membership and failure detection: SWIM with the Lifeguard extensions."""

@@ -1,0 +1,231 @@
+"""The packed blocks of one disk, as `DiskStore` uses them."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import threading
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence
+from typing import TypeVar
+
+from p2pfs import errors, metrics
+from p2pfs.disks.datadir import disk_error, disk_errors
+from p2pfs.disks.index.pack_index import PackIndex
+from p2pfs.disks.index.places import PackId, PackState
+from p2pfs.disks.packs.appender import Appender, NewRecord
+from p2pfs.disks.packs.compaction import Compaction, worth_compacting
+from p2pfs.disks.packs.pack_check import Checked, PackCheck
+from p2pfs.disks.packs.pack_folder import PackFolder, shard_of_pack
+from p2pfs.disks.packs.records import Check, Host, Records
+from p2pfs.formats.ipld.multihash import Multihash
+
+log = logging.getLogger(__name__)
+
+T = TypeVar("T")
+MAX_REBUILDS = 3
+MANY_PACKS = 16
+ROUND_S = 20.0
+"""After so much compaction, the packs in doubt have their turn again."""
+RETRY_S = 60.0
+"""The pause after the compaction of a pack has failed."""
+
+
+class PackStore:
+    """Thread-safe. Methods raise NoSpace, Busy or Refused on disk failure.
+
+    While the index is rebuilt, lookups wait: a block that stays on the disk is never reported as absent.
+    """
+
+    def __init__(self, root: str, index: PackIndex, host: Host) -> None:
+        self._index = index
+        self._folder = PackFolder(root, host.is_mounted)
+        self._records = Records(self._folder, index, host)
+        self._appender = Appender(self._folder, index)
+        self._check = PackCheck(self._records, self._appender)
+        self._failure = f"cannot use {self._folder.folder}"
+        self._rebuilding = threading.Lock()
+        self._indexed_at_drops = -1
+        self._is_stopped = False
+        self._seen: dict[PackId, PackState] = {}
+        """The packs that were worth compacting at the last look."""
+        self._looked_at: object = 0, 0, 0
+        self._retry_at: dict[PackId, float] = {}
+
+    def stop(self) -> None:
+        """Interrupt a rebuild of the index. The next start goes on with it."""
+        self._is_stopped = True
+
+    def await_index(self) -> int:
+        """Index the packs if that is still to do, and return `drops` of the index. Raises Interrupted after `stop`."""
+        if self._indexed_at_drops != self._index.drops:
+            with self._rebuilding:
+                if self._indexed_at_drops != self._index.drops:
+                    self._finish(self.rebuild_index())
+        return self._indexed_at_drops
+
+    def rebuild_index(self) -> Iterator[Checked]:
+        """The steps of `await_index`, for a caller that has the packs to itself."""
+        with disk_errors(self._failure):
+            drops = self._index.ensure_exists()
+            self._check.survey(with_sizes=True)
+            if len(packs := sorted(self._index.packs.doubted)) > MANY_PACKS:
+                log.warning("reading %d packs in %s to index them", len(packs), self._folder.folder)
+            yield from self._check.run(packs, is_alone=self._indexed_at_drops < 0)
+            self._indexed_at_drops = drops
+
+    def _finish(self, steps: Iterator[Checked]) -> None:
+        for step in steps:
+            _report(step)
+            if self._is_stopped:
+                raise errors.Interrupted("the check of the packs is cancelled: the node is stopping")
+
+    def _look_up(self, call: Callable[[], T | None], sought: Multihash | None = None) -> T | None:
+        """Make a call, and again if its result is None because the index was lost, or hides the `sought` block."""
+        for _ in range(MAX_REBUILDS):
+            drops = self.await_index()
+            if self._index.packs.states:
+                try:
+                    if (result := call()) is not None:
+                        return result
+                except OSError as error:
+                    raise disk_error(self._failure, error) from error
+                if sought:
+                    self._index.verify_absent([sought])
+            if drops == self._index.drops:
+                return None
+        raise errors.Busy(f"the index of {self._folder.folder} fails again and again; check the disk of data_dir")
+
+    # --- single blocks -------------------------------------------------------------------------------
+
+    def read(self, block: Multihash, is_final: bool = False, check: Check = Check.HASH) -> memoryview | None:
+        """Return a verified block, or None. Raises Corrupt. A lookup `is_final` if the block is nowhere else."""
+        return self._look_up(lambda: self._records.read(block, check), block if is_final else None)
+
+    def read_intact(self, block: Multihash) -> memoryview | None:
+        """Like `read`, but a corrupt block is logged, and counts as absent."""
+        return self._look_up(lambda: self._records.probe(block, Check.HASH))
+
+    def intact(self, blocks: Collection[Multihash]) -> set[Multihash]:
+        """See `Records.intact`."""
+        return self._look_up(lambda: self._records.intact(blocks) or None) or set()
+
+    def renew_intact(self, blocks: Collection[Multihash]) -> set[Multihash]:
+        """Like `intact`, and renew them."""
+        drops = self.await_index()
+        intact = self._look_up(lambda: self._records.intact([*filter(self._records.renew, blocks)]) or None) or set()
+        return intact if drops == self._index.drops else self.renew_intact(blocks)
+
+    def stat(self, block: Multihash, is_final: bool = False, renew: bool = False) -> tuple[int, int] | None:
+        """Return the size and the lease of a block whose record exists."""
+        def find() -> tuple[int, int] | None:
+            if renew and not self._records.renew(block):
+                return None
+            data = self._records.probe(block)
+            return None if data is None or (lease := self._index.lease_ns(block)) is None else (len(data), lease)
+
+        return self._look_up(find, block if is_final else None)
+
+    def remove(self, block: Multihash, token: int) -> bool | None:
+        """See `Records.remove`."""
+        return self._look_up(lambda: self._records.remove(block, token))
+
+    def blocks(self, shard: int) -> dict[Multihash, int]:
+        """Return the sizes of a shard's blocks, by the index."""
+        drops = self.await_index()
+        blocks = self._look_up(lambda: self._index.packed(shard) or None) or {}
+        return blocks if drops == self._index.drops else self.blocks(shard)
+
+    def append(self, records: Sequence[NewRecord]) -> None:
+        """Store blocks that are not packed yet, durably. The caller must hold their locks. Raises OSError."""
+        self._appender.append(records)
+
+    # --- whole packs ---------------------------------------------------------------------------------
+
+    def ids(self, shard: int | None = None) -> list[PackId]:
+        """Return all packs, or those that the scrub verifies with a shard. Does no I/O."""
+        return sorted(it for it in list(self._index.packs.states) if shard in (None, shard_of_pack(it)))
+
+    def survey(self, with_sizes: bool = False, modified_since_ns: int | None = None) -> None:
+        """See `PackCheck.survey`."""
+        with disk_errors(self._failure):
+            self._check.survey(with_sizes, modified_since_ns)
+
+    def verify(self, packs: Collection[PackId]) -> Iterator[Checked]:
+        """Read these packs in order, and correct the index."""
+        drops = self.await_index()
+        with disk_errors(self._failure):
+            yield from self._check.run(packs)
+        if drops != self._index.drops:
+            self.await_index()  # which verifies them all
+
+    def read_through(self, packs: Collection[PackId]) -> Iterator[Checked]:
+        """Like `verify`, for a caller that does not report damage itself."""
+        for step in self.verify(packs):
+            _report(step)
+            yield step
+
+    def resolve_doubts(self) -> None:
+        """Verify the packs that may differ from the index."""
+        self._finish(self.verify(self._check.due()))
+
+    def _outlook(self) -> object:
+        """Return a value that changes when other packs may be worth compacting, also because the disk is filling up."""
+        table = self._index.packs
+        return table.dead_bytes, len(table.states), table.dead_bytes and time.monotonic() // RETRY_S
+
+    def obstacle(self) -> str:
+        """Return what has failed at the last attempt, or an empty string. Does no I/O."""
+        table = self._index.packs
+        if unreadable := self._check.unreadable & table.doubted.copy():
+            return f"{self._folder.path(min(unreadable))} cannot be read; check the disk and the kernel's log"
+        if stuck := self._retry_at.copy().keys() & table.states.copy().keys():
+            return f"{self._folder.path(min(stuck))} cannot be compacted; free some space there, or check the disk"
+        return ""
+
+    def has_work(self) -> bool:
+        """Return whether `maintain` may have something to do. Does no I/O."""
+        return bool(self._seen or self._check.due()) or self._looked_at != self._outlook()
+
+    def maintain(self, is_nearly_full: bool) -> Iterator[int]:
+        """Verify the packs in doubt, and compact. Yields the bytes of each step. Only one call may run at a time."""
+        yield from (it.read_bytes for it in self.read_through(self._check.due()))
+        self._looked_at, states, before = self._outlook(), dict(self._index.packs.states), self._seen
+        if self._records.host.is_read_only:
+            return
+        packs = sorted(worth_compacting(states, is_nearly_full), key=lambda it: self._retry_at.get(it, 0))
+        begin, self._retry_at = time.monotonic(), {pack: at for pack, at in self._retry_at.items() if pack in packs}
+        self._seen = {it: states[it] for it in packs if self._retry_at.get(it, 0) <= begin}
+        while self._check.hopeless:
+            yield from self._try(Compaction.set_aside, self._check.hopeless.pop())
+        for pack in self._seen:
+            if time.monotonic() > begin + ROUND_S or sum(at > begin for at in self._retry_at.values()) >= MANY_PACKS:
+                break
+            # While a collection or a drain is still at work in a pack, its other records may be next.
+            is_calm = pack in before and before[pack].dead_bytes == self._index.packs[pack].dead_bytes
+            if is_calm or is_nearly_full:
+                yield from self._try(Compaction.steps, pack)
+        if states:
+            self._folder.reserve.fill()
+        self.write_pending_marks(but=packs)
+
+    def write_pending_marks(self, but: Collection[PackId] = ()) -> None:
+        """Write the marks that a full disk has refused, as far as it has space now. Never raises."""
+        packs = self._folder.pending_marks.packs().difference(but)
+        for pack in sorted(packs, key=lambda it: (it in self._index.packs.states, it)):  # first those that are gone
+            with self._records.lock, contextlib.suppress(OSError):
+                if not (self._records.host.is_mounted() and self._folder.write_pending_marks(pack)):
+                    return
+
+    def _try(self, work: Callable[[Compaction], Iterator[int]], pack: PackId) -> Iterator[int]:
+        try:
+            yield from work(Compaction(pack, self._records, self._appender, self._check))
+        except OSError as error:
+            log.warning("%s is not compacted yet: %s", self._folder.path(pack), error.strerror)
+            self._retry_at[pack] = time.monotonic() + RETRY_S
+
+
+def _report(step: Checked) -> None:
+    for error in step.corrupt.values():
+        metrics.BLOCKS_CORRUPT.inc()
+        log.warning("%s", error)

@@ -1,0 +1,1 @@
+"""A node's disks as one store (docs/internals/DISKS.md)."""

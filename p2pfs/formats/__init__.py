@@ -1,0 +1,1 @@
+"""How content and records are encoded, named and ranked. All of it is pure: values in, values out."""

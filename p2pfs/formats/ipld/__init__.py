@@ -1,0 +1,1 @@
+"""CIDs, DAGs, UnixFS and CAR, compatible with IPFS."""

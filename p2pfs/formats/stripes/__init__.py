@@ -1,0 +1,1 @@
+"""The stored form of erasure coding: stripes, their maps, and the code."""

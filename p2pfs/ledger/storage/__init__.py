@@ -1,0 +1,1 @@
+"""The ledger's files. These calls block, so they run in native threads."""

@@ -1,0 +1,1 @@
+"""Reads the user's own files, with or without a node."""

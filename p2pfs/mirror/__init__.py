@@ -1,0 +1,1 @@
+"""The records and rules of copies of other clusters (docs/internals/COPYING.md)."""

@@ -1,0 +1,1 @@
+"""Waits for slow clients without holding what others need (docs/internals/RUNTIME.md#slow-clients)."""

@@ -1,1 +1,0 @@
-"""Works on buckets inside the node: objects, encryption, lifecycle rules and event notifications."""

@@ -1,1 +1,0 @@
-"""The mark phase: finds the blocks that pins and objects refer to."""

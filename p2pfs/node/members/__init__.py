@@ -1,1 +1,0 @@
-"""Cluster membership and the connections to peers."""

@@ -1,1 +1,0 @@
-"""The read path: delivers verified files and blocks to clients, in order or into a file."""

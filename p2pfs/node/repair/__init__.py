@@ -1,1 +1,0 @@
-"""Keeps the local blocks consistent with the metadata: audit, resync, garbage collection and scrub."""

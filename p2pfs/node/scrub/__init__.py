@@ -1,1 +1,0 @@
-"""Reads the stored blocks regularly, to find damage before a client does."""

@@ -1,0 +1,94 @@
+"""Authorization: the rights that verbs require, and those granted by a role, a certificate or the kind of connection.
+"""
+
+from __future__ import annotations
+
+import enum
+import functools
+import operator
+from collections.abc import Iterable, Sequence
+
+
+class Right(enum.Flag):
+    """A right or a set of rights. `protocol/verbs.py` lists those that each verb requires."""
+
+    READ = enum.auto()
+    """Read all stored data and the cluster's status."""
+    STORE = enum.auto()
+    """Add and pin data, but not remove it: pins have no owners, so a right to remove one would cover all."""
+    ADMINISTER = enum.auto()
+    """Remove data and administer nodes."""
+    MEMBER = enum.auto()
+    """Send node-to-node requests."""
+    LOCAL = enum.auto()
+    """Pass file descriptors, which works only on the same machine."""
+    JOIN = enum.auto()
+    """Request membership with an invitation."""
+    MIRROR = enum.auto()
+    """Copy rows, pins and blocks as they are stored. It is apart from READ, which also decrypts and makes tokens."""
+
+
+ROLES: dict[str, Right] = {
+    "read": Right.READ,
+    "store": Right.READ | Right.STORE,
+    "admin": Right.READ | Right.STORE | Right.ADMINISTER,
+}
+"""The rights of each client role. Each role includes the previous one."""
+CERTIFICATE_ROLES = ROLES | {"mirror": Right.MIRROR}
+BACKUP, RESTIC = WRITE_ONCE_ROLES = "backup", "restic"
+KEY_ROLES = {"read": ROLES["read"]} | dict.fromkeys(WRITE_ONCE_ROLES, ROLES["store"]) | ROLES
+"""The roles of S3 access keys. `gateway/s3/auth/key_limits.py` keeps WRITE_ONCE_ROLES from deleting and overwriting."""
+MEMBER_RIGHTS = ROLES["admin"] | Right.MEMBER
+"""A member has access to every block and pin, so restricting its requests would protect nothing."""
+GUEST_RIGHTS = Right.JOIN
+"""The rights of a machine that is invited but not yet a member."""
+
+CLIENT = "client"
+"""The common name of a client certificate. A node's is its id or any other name."""
+ROLE_PREFIX = "p2pfs-"
+"""The prefix of an organizational unit that names a role."""
+
+_RIGHT_NAMES: dict[Right, str] = {
+    Right.READ: "read", Right.STORE: "store", Right.ADMINISTER: "administer", Right.MIRROR: "mirror",
+}
+_REQUIREMENTS: dict[Right, str] = {
+    Right.MEMBER: "is for members of the cluster only",
+    Right.LOCAL: "needs the control socket of a node on the same machine",
+    Right.JOIN: "is for machines that were invited",
+    Right.MIRROR: "needs a certificate from `p2pfs-cli grant --role=mirror`",
+}
+
+
+def for_roles(names: Sequence[str]) -> Right:
+    """Return the intersection of the rights of one or more roles. An unknown role has no rights."""
+    return functools.reduce(operator.and_, (CERTIFICATE_ROLES.get(name, Right(0)) for name in names))
+
+
+def for_subject(names: Iterable[str], units: Iterable[str]) -> Right | None:
+    """Return the rights of a certificate with these common names and organizational units, or None for a member's.
+
+    Ambiguity means fewer rights. Any common name `client`, or any role, makes it a client. Several roles give their
+    intersection, an unknown role gives nothing, and a client without a role may read.
+    """
+    roles = [unit.removeprefix(ROLE_PREFIX) for unit in map(_normalize, units) if unit.startswith(ROLE_PREFIX)]
+    if not roles and CLIENT not in map(_normalize, names):
+        return None
+    return for_roles(roles or ["read"])
+
+
+def _normalize(name: str) -> str:
+    """Normalize a name as X.520 does for comparison."""
+    return name.strip(" \0").casefold()
+
+
+def denial_reason(required: Right, granted: Right) -> str | None:
+    """Return why `granted` does not satisfy `required`, as text to follow the verb's name, or None if it does."""
+    missing = required & ~granted
+    if not missing:
+        return None
+    for right, reason in _REQUIREMENTS.items():
+        if right in missing:
+            return reason
+    needed = next(word for right, word in _RIGHT_NAMES.items() if right in missing)
+    allowed = " and ".join(word for right, word in _RIGHT_NAMES.items() if right in granted)
+    return f"needs the right to {needed}; you may {allowed or 'do nothing'}" + (" only" if allowed else "")

@@ -1,0 +1,1 @@
+"""Compares this node's blocks with those that belong here (docs/internals/COPIES.md)."""

@@ -1,0 +1,42 @@
+"""The result of one node's audit: its blocks, counted by their reachable replicas."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from p2pfs.formats.json_records import (
+    Count,
+)
+
+
+class AuditCounts(NamedTuple):
+    """One node's audit result: the blocks that it is responsible for counting, by their reachable replicas."""
+
+    live_blocks: Count = 0
+    live_bytes: Count = 0
+    below_blocks: Count = 0
+    """Under-replicated blocks. They include the single, silent and lost ones."""
+    below_bytes: Count = 0
+    single_blocks: Count = 0
+    """Blocks with exactly one replica that should have more."""
+    single_bytes: Count = 0
+    silent_blocks: Count = 0
+    """Blocks with no known replica while some member is down or did not respond."""
+    silent_bytes: Count = 0
+    lost_blocks: Count = 0
+    """Blocks with no replica although every member responded."""
+    lost_bytes: Count = 0
+    missing_blocks: Count = 0
+    """Blocks that this node should hold but lacks, and will fetch."""
+    missing_bytes: Count = 0
+    displaced_blocks: Count = 0
+    """Blocks that this node should hold but has no space for. Lower-ranked nodes hold them; they do not count as
+    missing.
+    """
+    displaced_bytes: Count = 0
+
+
+def total(counts: Iterable[AuditCounts]) -> AuditCounts:
+    """Sum the counts field by field."""
+    return AuditCounts(*map(sum, zip(AuditCounts(), *counts, strict=True)))

@@ -1,0 +1,1 @@
+"""Finds the live set: the blocks that any record refers to."""

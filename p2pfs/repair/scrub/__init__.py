@@ -1,0 +1,1 @@
+"""Regularly reads all blocks and some parity, to find silent damage."""

@@ -1,0 +1,1 @@
+"""Checks stripes, and restores their missing blocks."""

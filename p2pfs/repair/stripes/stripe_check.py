@@ -1,0 +1,144 @@
+"""Checks a batch of stripes: finds their blocks, queues their repair, and moves this node's own blocks."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from p2pfs.cluster.own_disks import present_disks
+from p2pfs.content.stripes.audit_results import Result
+from p2pfs.content.stripes.block_exchange import Located, StripeExchange
+from p2pfs.content.stripes.rules.counts import count_stripe
+from p2pfs.content.stripes.rules.decisions import Assessment, assess
+from p2pfs.content.stripes.rules.placement import Host, Topology
+from p2pfs.content.stripes.rules.survival import Locations
+from p2pfs.disks.index.live_block import LiveBlock
+from p2pfs.formats.ipld.multihash import shard_of
+from p2pfs.formats.stripes.stripe import Stripe
+from p2pfs.repair.audit.backlog import Backlog
+from p2pfs.repair.stripes.stripe_mover import LocalView, StripeMover
+from p2pfs.repair.stripes.stripe_repair import StripeRepair, plan_repair
+
+
+class StripeCheck:
+    """Checks the stripes that `StripeAudit` finds due. It removes nothing itself."""
+
+    def __init__(self, exchange: StripeExchange, backlog: Backlog, repair: StripeRepair, mover: StripeMover) -> None:
+        self._exchange, self._here, self._cluster = exchange, exchange.here, exchange.cluster
+        self._backlog = backlog
+        self._repair = repair
+        self._mover = mover
+
+    def run(self, topology: Topology, views: list[LocalView]) -> dict[Stripe, Result]:
+        """Return the state of each stripe.
+
+        Members are asked only about the live stripes that this node coordinates, or of which its own part is misplaced.
+        """
+        results = {view.stripe: Result(view.stripe.shard) for view in views}
+        me, present = self._cluster.id, present_disks(self._cluster, self._here.disks)
+        live = [view for view in views if view.is_live]
+        coordinated = {view.stripe for view in live if topology.coordinator(view.stripe.shard) == me}
+        misplaced = {view.stripe for view in live if _is_misplaced(view, topology.hosts[me])}
+        located = self._locate(topology, {view.stripe: view.members for view in views}, coordinated, misplaced)
+        dead = {member.id for member in self._cluster.dead_members()}
+        # A stripe counts as lost only if every member has answered. A silent one may have the missing blocks.
+        is_certain = not located.unresponsive and all(host.is_reachable for host in topology.hosts.values())
+        half_full = self._exchange.half_full()
+        assessments = {
+            stripe: assess(topology, stripe, located.of(stripe), half_full) for stripe in coordinated | misplaced
+        }
+        for stripe in coordinated:
+            result, assessment, locations = results[stripe], assessments[stripe], located.of(stripe)
+            result.counts = count_stripe(stripe, assessment, is_certain)
+            if result.counts.lost:
+                result.lost, result.lost_with = absent_leaves(stripe, locations), present
+            if assessment.absent:
+                plan = plan_repair(topology, stripe, locations, dead, located.unresponsive, half_full)
+                if plan.transfers:
+                    self._repair.add(stripe, assessment.survival.disks)
+            result.is_stable = _is_stable(topology, assessment, have_all_answered=not located.unresponsive)
+        for view in views:
+            result, locations = results[view.stripe], located.of(view.stripe)
+            self._move_own_blocks(topology, view, assessments.get(view.stripe), locations, result)
+        return results
+
+    def _locate(
+        self, topology: Topology, members: Mapping[Stripe, list[str]], coordinated: set[Stripe], misplaced: set[Stripe]
+    ) -> Located:
+        """Find the blocks of both kinds of stripes. `members` has the planned member of each block.
+
+        A member answers from its block index without reading its disks, but after a crash that index may list a file
+        that is gone, or lack one. So it is enough only to show that a stripe needs no work. Every repair and removal
+        follows a lookup of the files.
+        """
+        def is_as_planned(stripe: Stripe) -> bool:
+            """Each block is listed once, by its member, unless that is away."""
+            holders = [[location.member for location in copies] for copies in listed.of(stripe)]
+            expected = [[id] if topology.hosts[id].is_reachable else [] for id in members[stripe]]
+            return holders == expected
+
+        if self._backlog.checks_files:
+            return self._exchange.locate(topology, coordinated | misplaced)
+        listed = self._exchange.locate(topology, coordinated - misplaced, "index")
+        suspect = misplaced | {stripe for stripe in coordinated if not is_as_planned(stripe)}
+        suspect_blocks = {block for stripe in suspect for block in stripe.blocks}
+        # What the indexes say of those is dropped, so another stripe with such a block has to ask its own members.
+        sharing = {stripe for stripe in coordinated if not suspect_blocks.isdisjoint(stripe.blocks)}
+        found = self._exchange.locate(topology, suspect | sharing)
+        for block in listed.copies.keys() - suspect_blocks:
+            found.copies[block] |= listed.copies[block]
+        return found._replace(unresponsive=found.unresponsive | listed.unresponsive)
+
+    def _move_own_blocks(
+        self, topology: Topology, view: LocalView, assessment: Assessment | None, locations: Locations,
+        result: Result,
+    ) -> None:
+        """Hand over and spread this node's blocks, and note in `result` what has to wait.
+
+        `assessment` is None if no member was asked about the stripe. No block leaves the node then.
+        """
+        me, members = self._cluster.id, assessment.members if assessment else view.members
+        is_in_place = assessment is None or not assessment.absent
+        result.has_moved = not view.is_arranged or bool(view.belonging_elsewhere(me, view.members))
+        if assessment is not None:
+            is_missing = any(members[position] == me for position in assessment.absent)
+            waiting_sizes = self._mover.hand_over(view, members, locations)
+            # Otherwise a copy that comes back would give its shard the expected checksum again, and stay unnoticed.
+            self._backlog.unexpected.update(map(shard_of, view.belonging_elsewhere(me, members)))
+            result.surplus_blocks += len(waiting_sizes)
+            result.surplus_bytes += sum(waiting_sizes)
+            if is_in_place:  # otherwise they wait for the repair, and not for the horizon
+                result.temporary_bytes += sum(waiting_sizes)
+                result.waits_for_stores |= bool(waiting_sizes)
+            result.is_missing_here |= is_missing
+            result.is_stable &= not waiting_sizes and (assessment.lacks_space or not is_missing)
+        if view.local and (not view.is_arranged or members != view.members):
+            waiting_sizes, is_final = self._mover.arrange(topology, view, members, locations, is_in_place)
+            result.temporary_bytes += sum(waiting_sizes)
+            result.waits_for_stores |= (bool(waiting_sizes) or not is_final) and is_in_place
+            result.is_stable &= is_final and not waiting_sizes
+
+
+def _is_misplaced(view: LocalView, me: Host) -> bool:
+    """Return whether this node's blocks are not the planned ones on the planned disks, or may share a disk."""
+    planned = [position for position, id in enumerate(view.members) if id == me.id]
+    lacks_free_disks = max(1, me.free_disks) < min(me.disks, len(planned))
+    return view.local != planned or not view.is_arranged or lacks_free_disks
+
+
+def _is_stable(topology: Topology, assessment: Assessment, have_all_answered: bool) -> bool:
+    """Return whether a stripe is in place, or waits only for space or for members that are away.
+
+    It needs no timer then: a new disk, space on a full one, or a member's return makes the audit check all shards.
+    """
+    if not assessment.absent:
+        return assessment.survival.covers(assessment.planned)
+    are_away = not any(topology.hosts[assessment.members[position]].is_reachable for position in assessment.absent)
+    return have_all_answered and (assessment.lacks_space or are_away)
+
+
+def absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:
+    """Return the leaves of a lost stripe that have no copy in it."""
+    if stripe.cut:
+        return [LiveBlock(stripe.cut, 1, stripe.leaf_sizes[0], False)]
+    leaves = zip(stripe.leaves, stripe.leaf_sizes, locations, strict=False)
+    return [LiveBlock(leaf, 1, size, False) for leaf, size, copies in leaves if not copies]

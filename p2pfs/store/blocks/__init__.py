@@ -1,1 +1,0 @@
-"""The block store: one file for each block, in sharded directories."""

@@ -1,1 +1,0 @@
-"""Several disks in one node: their identities and states, and a block store over all of them."""

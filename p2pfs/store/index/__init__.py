@@ -1,1 +1,0 @@
-"""The indexes of the blocks on one disk, and of all stripes."""

@@ -1,1 +1,0 @@
-"""The copy of the metadata on the data disks, from which a lost or outdated `data_dir` is restored."""

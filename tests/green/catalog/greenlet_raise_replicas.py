@@ -1,0 +1,75 @@
+"""Tests that RAISE reports progress, and stops when the client disconnects."""
+
+from __future__ import annotations
+
+import json
+from types import SimpleNamespace
+from typing import Any, cast
+
+import pytest
+
+from p2pfs import errors, green
+from p2pfs.catalog.pins import Pin
+from p2pfs.content import progress
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.node.handlers.content.change_redundancy import raise_replicas
+from tests.green.world import gc_roots_of
+
+ROOT = CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
+PINS = [Pin(ROOT, str(number), 1, None, 1, 1, 1, stamp, "n0") for number, stamp in enumerate((30, 20, 10))]
+
+
+class RaiseHarness:
+    """A node with three pins and a replication factor of two, which publishes slowly."""
+
+    def __init__(self) -> None:
+        self.parts: list[dict[str, Any]] = []
+        self.published: list[Pin] = []
+        self.reply: bytes = b""
+        pages = {None: PINS[:1], PINS[0]: PINS[1:2], PINS[1]: PINS[2:], PINS[2]: []}
+        catalog = SimpleNamespace(
+            pins=lambda after, most: pages[after], counts=lambda: SimpleNamespace(live=3), stamped=lambda *key: []
+        )
+        self.services = SimpleNamespace(
+            config=SimpleNamespace(cluster=SimpleNamespace(replicas=2)),
+            cluster=SimpleNamespace(id="me"),
+            replicated_catalog=SimpleNamespace(
+                catalog=catalog, run=lambda call, *args: call(*args), publish=self.publish
+            ),
+        )
+        self.services.gc_roots = gc_roots_of(self.services.replicated_catalog)
+
+    def publish(self, pins: list[Pin], retries: bool) -> None:
+        green.sleep(0.05)
+        self.published += pins
+
+    def part(self, body: bytes) -> None:
+        self.parts.append(json.loads(body))
+
+    def raise_all(self) -> None:
+        session = SimpleNamespace(body=lambda: b"{}", part=self.part, reply=lambda body: setattr(self, "reply", body))
+        session.is_paused = bool
+        raise_replicas(cast(Any, self.services), cast(Any, session), cast(Any, None))
+
+
+@pytest.fixture
+def site(monkeypatch: pytest.MonkeyPatch) -> RaiseHarness:
+    monkeypatch.setattr(progress, "PROGRESS_S", 0.01)
+    return RaiseHarness()
+
+
+def test_reports_progress(site: RaiseHarness) -> None:
+    site.raise_all()
+    assert json.loads(site.reply) == {"pins": 3, "replicas": 2}
+    assert {part["phase"] for part in site.parts} == {"raise"}
+    assert {0, 1, 2} <= {part["done"] for part in site.parts}
+
+
+def test_stops_when_client_disconnects(site: RaiseHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    def part(body: bytes) -> None:
+        raise errors.Unreachable("gone")
+
+    monkeypatch.setattr(site, "part", part)
+    with pytest.raises(errors.Unreachable):
+        site.raise_all()
+    assert len(site.published) == 1
