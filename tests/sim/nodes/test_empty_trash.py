@@ -14,7 +14,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.handlers import multipart
 from p2pfs.node.handlers.buckets.snapshot import SnapshotBuilder
 from tests.sim.nodes.blocks import delete
-from tests.sim.nodes.buckets import get, put, with_bucket
+from tests.sim.nodes.buckets import SSE, get, put, with_bucket
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,
     PausingSource,
@@ -253,3 +253,24 @@ def test_a_dry_run_gives_up_nothing(folder):
     cluster.settle()
     assert not any(it.ask("gc").collected_blocks for it in cluster) and layout(cluster) == blocks
     cluster[0].ask("restore", "gone")
+
+
+@pytest.mark.parametrize("is_coded", [False, True])
+def test_an_encrypted_part_that_is_sent_again_during_the_completion(folder, is_coded):
+    """It keeps its ETag and gets other blocks, so that nothing names those which the completion has borrowed."""
+    def send_again():
+        assert node.s3("PUT", "/bkt/key", data, part).headers["etag"] == etag
+        gevent.sleep(2)
+        node.cli("gc", "--empty-trash")
+
+    (node,) = with_bucket(folder, [4], cluster__parity="2+2") if is_coded else with_bucket(folder, [0])
+    (id,) = node.s3("POST", "/bkt/key", query={"uploads": ""}, headers=SSE).texts("}UploadId")
+    data, part = leaves(3), {"uploadId": id, "partNumber": "1"}
+    etag = node.s3("PUT", "/bkt/key", data, part).headers["etag"]
+    gevent.sleep(30)
+    before(node.services.proposer, "commit", send_again)
+    listed = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+    body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+    statuses = [node.s3("POST", "/bkt/key", body, {"uploadId": id}).status for _ in range(2)]
+    assert get(node, "key") == data
+    assert statuses == [503, 200]

@@ -232,7 +232,10 @@ def _complete(request: S3Request, listed: list[CompletedPart]) -> Object:
         seq = _read_upload(request, row_key).seq
         if seq != upload.seq:  # a part may have been replaced
             composed_parts = [entry._replace(etag=it.etag) for entry, it in zip(listed, parts, strict=True)]
-            _resolve_parts(composed_parts, _read_listed(request, row_key, listed))
+            current = _resolve_parts(composed_parts, _read_listed(request, row_key, listed))
+            # Only the parts' rows keep the borrowed blocks. An encrypted part that is sent again keeps only its ETag.
+            if [(it.cid, it.coding) for it in current] != [(it.cid, it.coding) for it in parts]:
+                raise S3Error("ServiceUnavailable", "A part was sent again during the completion; try again")
         return Txn(((row_key, None),), ((row_key, seq),))
 
     with request.backend.open_upload(request.bucket) as content:
