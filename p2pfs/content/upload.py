@@ -385,7 +385,9 @@ class Batch(contextlib.ExitStack):
                 ingest = self._uploads.batch_ingest(policy, are_cut)
                 upload = attempt.enter_context(Upload(self._uploads, policy, ingest))
                 ingest.add_contents(contents)
-                upload.finish()
+                # The others finish in their commit: that may need a buffer, and until then the caller holds one.
+                if are_cut:
+                    upload.finish()
                 self._open.append(upload)
                 self.push(attempt.pop_all())
         except errors.P2pfsError as error:

@@ -28,7 +28,7 @@ class StoredLeaf(NamedTuple):
 
 
 class ReplicatedBatch(Ingest):
-    """Gives each content replicas. Call `add_contents` once, then `renew`, and then read `outcomes`."""
+    """Gives each content replicas. Call `add_contents` once, which sets `outcomes`, and `renew` before a commit."""
 
     renews_in_background = False  # one round of messages writes all, and a greenlet would slow down each small PUT
 

@@ -1,17 +1,22 @@
 """A write is not acknowledged if its node knows that a disk has gone with the only copy of a block."""
 
 import hashlib
+import os
 import re
+import time
 
 import gevent
 import pytest
 
-from devtools.sim.gate import before
+from devtools.sim.cluster import until
+from devtools.sim.gate import Gate, before
+from devtools.sim.loop import in_background
 from p2pfs import errors
 from p2pfs.content.ingest import Ingest
 from p2pfs.content.upload import Batch, Upload
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import Txn
+from p2pfs.protocol import object_batch
 from tests.sim.nodes.clusters import ONE_COPY, Moves, await_disk, leaves, read, start, store
 from tests.sim.nodes.uploads import KEY, WRITES
 
@@ -120,3 +125,24 @@ def test_a_completion_that_can_be_rebuilt_copies_nothing(folder):
     before(a.services.proposer._forward_batcher, "submit", lambda: lose_disks(cluster, a) or moves.written.clear())
     assert b"<ETag>" in complete() and not moves.written
     assert read(a, "s3://bkt/k") == b"".join(parts)
+
+
+def test_batches_that_hold_all_buffers_end_when_a_member_joins(folder):
+    """They then need a buffer to send their blocks again."""
+    def write():
+        client = NodeClient(str(node.control))
+        body = object_batch.pack([(os.urandom(8).hex(), os.urandom(60_000)) for _ in range(6)])
+        client._calls.request(client._deadline(), "PUTOBJECTS", "bkt", body=body)
+
+    (node,) = cluster = start(folder, [0])
+    cluster.create_bucket("bkt")
+    pool = node.services.own_buffers
+    with Gate(node.services.replicator, "put_small", is_after=True):
+        writes = [in_background(write) for _ in range(pool.limit)]
+        until(lambda: pool.in_use == pool.limit, "all buffers are taken")
+        cluster.add_machine(0)
+        until(lambda: len(node.services.cluster.order(0)) == 2, "it has joined")
+    began = time.monotonic()
+    for await_write in writes:
+        await_write()
+    assert time.monotonic() - began < 10
