@@ -368,7 +368,7 @@ class AntiEntropy(Worker):
         if failures := self.sync_all(MAX_CUTOFF_MS):
             log.info("keeping old tombstones: the catalog could not be compared with %s", ", ".join(failures))
             return 0
-        purged = self.replicated_catalog.run(self._catalog.purge, until_ms)
+        purged = self.replicated_catalog.purge(until_ms)
         log.info("purged %d old tombstones", purged)
         while self.replicated_catalog.run(self._catalog.shrink):
             pass

@@ -134,7 +134,7 @@ class ReplicatedCatalog(Worker):
         self.on_rebuilt: Callable[[], None] | None = None
         """Called on the hub after a damaged database was rebuilt from the journal. Must not block."""
         self.changes = green.Signal()
-        """Notified with `on_change` and `on_rebuilt`."""
+        """Notified with `on_change` and `on_rebuilt`, and when the journal may need a rewrite."""
         self._add_loop("expire", self.expire, wakes_on=[self.changes])
         self._add_loop("journal", self._compact_journal, wakes_on=[self.changes])
         self._add_loop("check", self._check_regularly, delay_s=CHECK_S)
@@ -407,6 +407,14 @@ class ReplicatedCatalog(Worker):
     def check(self) -> None:
         """Verify that queries find every record, and rebuild the catalog if they do not."""
         self._run_steps(self.catalog.check())
+        self.changes.notify()  # it may have found the journal damaged
+
+    def purge(self, until_ms: int) -> int:
+        """Run `Catalog.purge`, after which the journal has to be rewritten."""
+        try:
+            return self.run(self.catalog.purge, until_ms)
+        finally:
+            self.changes.notify()
 
     def _check_regularly(self) -> float:
         digests = self.run(self.catalog.digests)

@@ -130,9 +130,8 @@ class RaftNode:
         self._adopt(*self._open())
 
     def _open(self) -> tuple[RaftStorage, list[LedgerReader], PersistentState, int]:
-        ledger = ledger_recovery.open_ledger(self.path, self.cluster.id, self._damage)
+        ledger = ledger_recovery.open_ledger(self.path, self.cluster.id, self._damage, self.rules.summaries)
         self._damage = ""
-        ledger.watch(self.rules.summaries)
         return ledger, [LedgerReader(self.path) for _ in range(READERS)], ledger.saved(), ledger.digest
 
     def _adopt(self, ledger: RaftStorage, readers: list[LedgerReader], saved: PersistentState, digest: int) -> None:
@@ -346,6 +345,8 @@ class RaftNode:
         if step != RaftStep():
             self._pending = step if self._pending is None else self._pending.merge(step)
             self._wake.set()
+            if self.cluster.size == 1 and not self.is_alone:  # a former member's message may have deposed it
+                self.changes.notify()
 
     def _work(self) -> None:
         while True:

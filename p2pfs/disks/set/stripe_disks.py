@@ -64,7 +64,7 @@ class StripeDisks:
     def holders(self, block: Multihash) -> list[Disk]:
         """Return the readable disks whose index lists the block. Only a disk with an incomplete index is accessed."""
         return [disk for disk in self._disks.readable() if (store := disk.store) and (
-            block in store.index or (not store.index.is_complete and _lookup(disk, [block], False))
+            block in store.index if store.index.is_complete else _lookup(disk, [block], False)
         )]
 
     def locate_indexed(self, blocks: Sequence[Multihash]) -> list[list[str]]:

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.catalog.schema import quarantine
@@ -31,6 +32,7 @@ from p2pfs.ledger.storage.raft_storage import (
 )
 from p2pfs.ledger.storage.reader import PURGED_KEY
 from p2pfs.ledger.storage.reserve import LedgerReserve
+from p2pfs.ledger.storage.rules import Summary
 from p2pfs.ledger.storage.salvage import SalvageReader
 
 log = logging.getLogger(__name__)
@@ -45,14 +47,14 @@ UNKNOWN_VOTER = "0" * 16
 """The placeholder id of a ledger that was lost together with the list of voters."""
 
 
-def open_ledger(path: Path, member: str, damage: str = "") -> RaftStorage:
+def open_ledger(path: Path, member: str, damage: str = "", watched: Sequence[Summary[Any]] = ()) -> RaftStorage:
     """Open a member's ledger, rebuilding it if needed. `damage` describes known damage. Raises Refused, NoSpace."""
     require_mounted(path.parent)
     reserve = LedgerReserve(path)
     while True:
         try:
             with disk_errors(f"cannot open {path}"):
-                return _open_or_rebuild(path, member, damage)
+                return _open_or_rebuild(path, member, damage, watched)
         except errors.NoSpace:
             if not reserve.release():
                 raise
@@ -71,21 +73,21 @@ def keeping_vote(path: Path, member: str, feature: int) -> Iterator[None]:
             ledger.renew_fingerprint()
 
 
-def _open_or_rebuild(path: Path, member: str, damage: str) -> RaftStorage:
+def _open_or_rebuild(path: Path, member: str, damage: str, watched: Sequence[Summary[Any]]) -> RaftStorage:
     with disk_errors(f"cannot replace {path}"):
         _finish_replacement(path)
     if not damage:
         try:
-            return _open(path)
+            return _open(path, watched)
         except (errors.Corrupt, errors.InternalError, errors.ProtocolError) as error:
             damage = str(error)
     log.error("the ledger is damaged: %s", damage)
     with _replacement(path, quarantine) as new, contextlib.closing(SalvageReader(path)) as old:
         _rebuild(new, old, LedgerJournal(path), member)
-    return _open(path)
+    return _open(path, watched)
 
 
-def _open(path: Path) -> RaftStorage:
+def _open(path: Path, watched: Sequence[Summary[Any]]) -> RaftStorage:
     was_killed = path.with_name(f"{path.name}-wal").exists()
     if has_had_ledger(path.parent) and not (path.exists() and path.stat().st_size):
         raise errors.Corrupt(f"{path} is missing or empty")
@@ -96,6 +98,7 @@ def _open(path: Path) -> RaftStorage:
         elif was_killed and not ledger.journal.is_from_this_boot():
             # After a power cut, a disk may have lied about its cache. The end of a process tears no page.
             ledger.check_structure()
+        ledger.watch(watched)
         saved = ledger.saved()
         _check_not_rolled_back(ledger, saved, was_killed)
         if saved.applied.voters:

@@ -5,6 +5,7 @@ import http.client
 import itertools
 import json
 import socket
+import sqlite3
 
 import gevent
 
@@ -13,8 +14,9 @@ from devtools.sim.cluster import until
 from devtools.sim.loop import Process, in_background
 from devtools.sim.network import NETWORK
 from devtools.sim.workload import send
-from tests.sim.nodes.buckets import leader, with_bucket
-from tests.sim.nodes.clusters import await_problem, boot, gauge
+from p2pfs.ledger.storage import ledger_recovery
+from tests.sim.nodes.buckets import get, leader, put, with_bucket
+from tests.sim.nodes.clusters import await_problem, boot, gauge, stop
 
 
 class Webhook:
@@ -78,3 +80,17 @@ def test_no_event_is_lost_or_reordered(folder):
     until(lambda: late.objects and not gauge(leader(cluster), "events_pending"), "all are delivered")
     flaky.check(acknowledged)
     late.check(acknowledged)
+
+
+def test_a_large_ledger_with_a_damaged_queue_is_rebuilt_at_the_start(folder):
+    hook = Webhook("hook", itertools.repeat(200))
+    (node,) = with_bucket(folder, [0], s3__webhooks=hook.option)
+    assert node.s3("PUT", "/bkt", rules_document("hook"), {"notification": ""}).status == 200
+    put(node, "key")
+    until(lambda: hook.objects, "the event is delivered")
+    stop(node)
+    with contextlib.closing(sqlite3.connect(node.system.path / "ledger.sqlite")) as db, db:
+        assert db.execute("UPDATE rows SET value = value || ' ' WHERE kind = 'outbox'").rowcount == 1
+    ledger_recovery.SMALL_BYTES = 0  # so that the file is not verified when it is opened
+    node.start()
+    assert get(node, "key") == b"content"
