@@ -11,8 +11,8 @@ from p2pfs.buckets.rows import BucketInfo
 from p2pfs.buckets.transactions import write_bucket
 from p2pfs.gateway.api.bucket_details import BucketDetails, BucketEncryption, BucketLock, access_of, describe, revisions
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
-from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.default_encryption import set_default_encryption
 from p2pfs.gateway.files.revisions import check_revision, revision_of
 from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
 from p2pfs.gateway.s3.handlers.access_control import read_policy
@@ -332,7 +332,7 @@ def _set_encryption(call: ApiCall) -> BucketChange:
         raise errors.UsageError("a master key can be named only for aws:kms")
     lost = bucket_losses.of_encryption(bucket, algorithm != "off")
     if not call.is_dry_run:
-        sse.set_default(call.ctx.node, Backend(call.ctx.node), bucket, setting)
+        set_default_encryption(call.ctx.node, Backend(call.ctx.node), bucket, setting)
     return BucketChange(describe(call.ctx, _read(call)), lost, call.is_dry_run)
 
 

@@ -23,7 +23,6 @@ from p2pfs.formats.crypt import part_binding
 from p2pfs.formats.crypt.encrypted_content import runs_of
 from p2pfs.formats.crypt.segments import KEY_BYTES
 from p2pfs.gateway.buckets import sse_c
-from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.s3_formats.encryption_config import ALGORITHM, BUCKET_KEY, CONTEXT, KEY_ID, check_algorithm, parse_key_id
@@ -209,15 +208,3 @@ def with_binding_of(source: Object, copy: Object) -> Object:
     """Return a copy that shares its source's content and key with the source's MAC, valid or not."""
     fields = {name: value for name, value in source.encryption.items() if name in part_binding.FIELDS}
     return copy.replace(encryption=copy.encryption | fields)
-
-
-# --- default encryption --------------------------------------------------------------------------------
-# Stores a bucket's default encryption, whose fields `buckets/encryption.py` lists.
-
-def set_default(node: NodeClient, backend: Backend, bucket: BucketInfo, setting: dict[str, Any]) -> None:
-    """Store a bucket's setting, and return once every gateway follows it. Raises S3Error."""
-    if not (setting or bucket.encryption):
-        return
-    if "sse" in setting:
-        check_master_key(node, setting.get("key", DEFAULT_KEY))
-    backend.update_bucket(bucket, encryption=setting)

@@ -10,7 +10,7 @@ from p2pfs.access.key_format import REGION
 from p2pfs.buckets.events.event_rules import Rule, as_written
 from p2pfs.buckets.lifecycle import pack, unpack
 from p2pfs.buckets.rows import BucketInfo
-from p2pfs.gateway.buckets import sse
+from p2pfs.gateway.buckets.default_encryption import set_default_encryption
 from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
 from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl, authorize_inputs
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP
@@ -264,5 +264,5 @@ def encryption(request: S3Request) -> S3Response:
             return S3Response(status=204)
         authorize(request, Right.ADMINISTER, "PutEncryptionConfiguration", request.bucket)
     setting = from_xml(request.document()) if request.method == "PUT" else {}
-    sse.set_default(request.node, request.backend, bucket, setting)
+    set_default_encryption(request.node, request.backend, bucket, setting)
     return S3Response(status=200 if request.method == "PUT" else 204)

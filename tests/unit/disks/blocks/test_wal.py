@@ -13,7 +13,7 @@ from p2pfs.disks.blocks import blockfile, crash_recovery
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.protocol.wire import MAX_BLOCK
-from tests.unit.store.blocks.old_log import write_log
+from tests.unit.disks.blocks.old_log import write_log
 
 BUFFER = memoryview(bytearray(MAX_BLOCK))
 DATA = [memoryview(b"small %d" % number * 9) for number in range(12)]

@@ -8,7 +8,7 @@ import pytest
 from p2pfs.disks.layout import INCOMING
 from p2pfs.disks.set import mounted_disk as disk_module
 from p2pfs.formats.ipld.multihash import shard_of
-from tests.unit.store.blocks.old_log import write_log
+from tests.unit.disks.blocks.old_log import write_log
 
 pytestmark = pytest.mark.parametrize("start", ["files"], indirect=True)
 

@@ -21,7 +21,7 @@ from p2pfs.gateway.buckets.backend import Backend, version_row_keys
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, Outcome, delete_all
 from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
-from p2pfs.gateway.s3.handlers import list_objects as handlers_list_versions
+from p2pfs.gateway.s3.handlers import list_objects
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.ledger.proposer import BATCH_BYTES
 from p2pfs.ledger.rows import ABSENT, EXISTS, Row, RowKey, Txn
@@ -184,7 +184,7 @@ def test_a_version_that_is_written_during_a_transaction_is_not_passed_over(monke
 
 def list_versions(ledger: FakeLedger, query: dict[str, str]) -> tuple[list[tuple[str, str]], ElementTree.Element]:
     request = SimpleNamespace(backend=ledger.backend, bucket="b", query=query, headers={}, principal=ANONYMOUS)
-    page = ElementTree.fromstring(cast(bytes, handlers_list_versions.listing(cast(S3Request, request)).content))
+    page = ElementTree.fromstring(cast(bytes, list_objects.versions(cast(S3Request, request)).content))
     found = [it for it in page if it.tag in (NS + "Version", NS + "DeleteMarker")]
     return [(it.findtext(NS + "Key", ""), it.findtext(NS + "VersionId", "")) for it in found], page
 
