@@ -99,6 +99,7 @@ def prepare_fork(cluster):
 def without_rows(machine):
     """Have a node walk while it waits for a new copy of the ledger."""
     raft_node = machine.services.ledger.raft_node
+    until(lambda: raft_node.applied.seq, "it has a ledger to discard")
     with Gate(raft_node, "_install_chunk") as installing:
         machine.call(raft_node.refetch)
         installing.wait()

@@ -36,8 +36,9 @@ def test_a_node_that_returns_after_a_purge_respects_expiry_and_renewal_and_loses
         pass_time(DAY_S)
         plant(c, [record("unheard of")])
         store(a, b"x", "renewed", expires_s=300 * DAY_S)
+        a.services.cluster.expected_size = 2  # or `bootstrap_expect` would stop its collection, which purges
         pass_time(200 * DAY_S)
-        until(lambda: catalog_of(a).counts() == (2, 0), "the expired pin is purged")
+        until(lambda: catalog_of(a).counts() == (2, 0), "the expired pin is purged", DAY_S)
         c.stop()
     c.start()
     assert_all_have(cluster, "renewed", "stays", "unheard of")

@@ -90,7 +90,8 @@ def test_a_conversion_does_not_count_on_garbled_blocks(folder, machines, old, ne
     DRIVES.observers.append(garble)
     a.ask("convert", "file", **new)
     pass_time(HOUR_S)
-    assert garbled and not a.ask("status").conversions.pending
+    until(lambda: not a.ask("status").conversions.pending, "an attempt for each garbled stripe is over")
+    assert garbled
     assert all(matches(block, it.read(block)) for it in cluster.drives for block in it.blocks)
 
 
