@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import html
 import json
 import os
 import signal
@@ -76,6 +75,8 @@ def _request(format: str, alert: Alert) -> tuple[str, Sequence[str]]:
         priority = _PRIORITIES.get(alert.verdict, "default")
         return alert.text, ("Content-Type: text/plain", f"Title: {alert.title}", f"Priority: {priority}")
     if format == "slack":
+        import html  # its table of entities takes half a megabyte
+
         return json.dumps({"text": html.escape(f"{alert.title}\n{alert.text}", quote=False)}), ()
     return json.dumps({"title": alert.title, "message": alert.text, **alert._asdict()}), ()
 
