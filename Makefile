@@ -122,7 +122,7 @@ format: $(READY)  ## mend what ruff can mend by itself
 
 reference: $(READY)  ## write conf/node.ini, the pages of options and metrics, man pages and completion, and what others rely on
 	$(BIN)/p2pfs-node --print-config > conf/node.ini
-	$(BIN)/python -m p2pfs.config > docs/CONFIGURATION.md
+	$(BIN)/python -m devtools.write_configuration > docs/CONFIGURATION.md
 	$(BIN)/python -m devtools.write_metrics > docs/METRICS.md
 	$(BIN)/python -m devtools.write_share
 	$(BIN)/python -m tests.released.surface

@@ -58,7 +58,7 @@ groups:
           runbook: docs/RECOVERY.md#a-data-disk-is-dead
 
       - alert: P2pfsNodeDown
-        expr: up{job="p2pfs"} == 0
+        expr: up{job="p2pfs"} == 0 unless on (job, instance) last_over_time(p2pfs_is_part_time[15d]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from devtools import man_pages
-from p2pfs.cli.completion import scripts
+from p2pfs.cli.commands import completion
 
 FOLDER = Path(__file__).parents[1] / "conf/share"
 COMPLETION = {
@@ -27,7 +27,7 @@ def main() -> None:
     files = {
         f"man/{name}": man_pages.head(name) + man_pages.body(name) for name in man_pages.PAGES if not is_current(name)
     }
-    files |= {name: scripts.script(shell) for name, shell in COMPLETION.items()}
+    files |= {name: completion.script(shell) for name, shell in COMPLETION.items()}
     for name, text in files.items():
         (FOLDER / name).parent.mkdir(parents=True, exist_ok=True)
         (FOLDER / name).write_text(text)

@@ -51,6 +51,8 @@ LEDGERS = ("ledger.sqlite", "ledger.jsonl", "metadata/ledger.jsonl.*")
 RECORDS = ("catalog.jsonl", "ledger.jsonl", "metadata/*.jsonl.*")
 MAP_START = b'{"code":"rs-cauchy-gf256",'
 PACK_RECORD = re.compile(rb"\xf7pk1(?=.{8}(.{4})([\x12\x1e]\x20.{32}|\x13\x40.{64}))", re.DOTALL)
+TABLE_ENTRY = re.compile(rb"(.{8})([\x12\x1e]\x20.{32}|\x13\x40.{64})", re.DOTALL)
+SCAN_BYTES = 16 * 1024 * 1024
 KEY_KINDS = ("master", "master-foreign")
 MASTER_KEYS = {}
 RECOVERY_KEYS = []
@@ -107,20 +109,38 @@ def logged(folder):
 
 @functools.cache
 def packed():
-    """A temporary table of the records in all packs, also of removed ones: (multihash, path, offset, size, is_map)"""
+    """A temporary table of the records in all packs, also of removed ones: (multihash, path, offset, size)"""
     db = sqlite3.connect("")
-    db.execute("CREATE TABLE records (multihash, path, offset, size, is_map)")
+    db.execute("CREATE TABLE records (multihash, path, offset, size)")
     for path in (path for folder in FOLDERS for path in sorted(folder.glob("packs/*.pack"))):
-        data = salvaged(path)
-        db.executemany("INSERT INTO records VALUES (?, ?, ?, ?, ?)", (
-            (it[2], bytes(path), it.end(2), int.from_bytes(it[1], "big"), data.startswith(MAP_START, it.end(2)))
-            for it in PACK_RECORD.finditer(data)
-        ))
+        with contextlib.suppress(FileNotFoundError):
+            end = path.stat().st_size
+            rows = ((name, bytes(path), *place) for name, *place in listed(path, end) or scanned(path, end))
+            db.executemany("INSERT INTO records VALUES (?, ?, ?, ?)", rows)
     db.execute("CREATE INDEX by_hash ON records (multihash)")
     return db
 
 
-def salvaged(path, start=0, size=2**32):
+def listed(path, end):
+    """(multihash, offset, size) of each block in the table with which a pack ends; nothing if that is not intact"""
+    count, start = struct.unpack(">II", salvaged(path, max(0, end - 8), 8).rjust(8))
+    table = salvaged(path, start, end - start) if 0 < end - start < 2**22 else b""
+    listing = table[50 + 4 * count : -8]
+    if not table.startswith(b"\xf7pk1") or table[18:50] != hashlib.sha256(listing).digest():
+        return []
+    entries = ((it[2], *struct.unpack(">II", it[1])) for it in TABLE_ENTRY.finditer(listing))
+    return [(name, offset + 16 + len(name), size) for name, offset, size in entries]
+
+
+def scanned(path, end):
+    """The same from the headers of the records, for which the whole pack is read"""
+    for start in range(0, end, SCAN_BYTES):
+        for it in PACK_RECORD.finditer(salvaged(path, start, SCAN_BYTES + 100)):
+            if it.start() < SCAN_BYTES:
+                yield it[2], start + it.end(2), int.from_bytes(it[1], "big")
+
+
+def salvaged(path, start, size):
     """A range of a file, with zeros for what cannot be read"""
     data = bytearray()
     try:
@@ -167,7 +187,8 @@ def stored(multihash):
     for place in packed().execute("SELECT path, offset, size FROM records WHERE multihash = ?", (multihash,)):
         if is_block(multihash, data := salvaged(*place)):
             return data
-        sys.stderr.write(f"bad copy: {name} in {os.fsdecode(place[0])}\n")
+        if any(data[:4096]):  # a removed block leaves a hole
+            sys.stderr.write(f"bad copy: {name} in {os.fsdecode(place[0])}\n")
     for folder in FOLDERS:
         if multihash in logged(folder) and is_block(multihash, logged(folder)[multihash]):
             return logged(folder)[multihash]
@@ -257,9 +278,10 @@ def map_search():
                         pending += read_map(stored(multihash))
                         yield True
     sys.stderr.write("searching all blocks for stripe maps\n")
-    for place in packed().execute("SELECT path, offset, size FROM records WHERE is_map"):
-        read_map(salvaged(*place))
-        yield True
+    for path, offset, size in packed().execute("SELECT path, offset, size FROM records"):
+        if salvaged(path, offset, len(MAP_START)) == MAP_START:
+            read_map(salvaged(path, offset, size))
+            yield True
     for folder in FOLDERS:
         for data in logged(folder).values():
             read_map(data)

@@ -15,6 +15,7 @@ import io
 import logging
 import os
 import random
+import re
 import resource
 import signal
 import sys
@@ -26,7 +27,7 @@ import docopt
 
 from p2pfs import errors, green
 from p2pfs.access import https_trust
-from p2pfs.base import ini, linux, logs, out_of_memory, spare_memory, terminal
+from p2pfs.base import buffer_reuse, ini, linux, logs, out_of_memory, terminal
 from p2pfs.base.systemd import Notifier
 from p2pfs.config import Config, absent_disks, load, merge_reloadable, new_secret, override_warnings, to_ini
 from p2pfs.config.loading import PROVISION_VARIABLES
@@ -50,6 +51,8 @@ PROVISION_RETRY_ERRORS = (
 )
 """The other members may still be starting, or be creating or replacing the same key; and space may be freed."""
 
+PART_TIME_NICENESS = 10
+
 USAGE = """\
 p2pfs-node: run one node of a p2pfs cluster on this machine, in the foreground.
 
@@ -59,7 +62,7 @@ Usage:
   p2pfs-node --new-secret
   p2pfs-node setup [--parity=CODE | --replicas=N] [--host=ADDR] [--yes | --dry-run] [-o OPTION]... DISK...
   p2pfs-node init [-c FILE] [--listen=ADDR] [--yes] [-o OPTION]...
-  p2pfs-node join [-c FILE] [--listen=ADDR] [--yes] [-o OPTION]... [--] [TOKEN]
+  p2pfs-node join [-c FILE] [--listen=ADDR] [--part-time] [--yes] [-o OPTION]... [--] [TOKEN]
   p2pfs-node s3 --data=DIR [--listen=ADDR] [-o OPTION]...
   p2pfs-node restore [--data=DIR] [--kit=FILE] [--passphrase-file=FILE] [--host=ADDR] [--listen=ADDR] [--yes]
       [-o OPTION]... [DISK...]
@@ -92,6 +95,7 @@ Options:
   -o OPTION                section.key=value: override one option; may be repeated. init and join save it
   --listen=ADDR            HOST:PORT where other nodes reach this one, as -o node.listen=ADDR. Without it, init takes
                            127.0.0.1:4801, and join port 4801 of the address that this machine has towards the other
+  --part-time              this machine is often off, as -o node.always_on=no: the cluster does not depend on it
   --data=DIR               directory of the node: its data, node.ini and secret
   --kit=FILE               what `p2pfs-cli recovery-kit` wrote; without it, the secret and the master keys stay lost
   --passphrase-file=FILE   file with the kit's passphrase; defaults to $P2PFS_PASSPHRASE, then to a prompt
@@ -138,6 +142,10 @@ use, a node that exists already, an invitation that is no longer valid); message
 """
 
 
+VERBS = ("init", "join", "s3", "restore", "accept")
+"""The subcommands whose help is a part of USAGE. `setup` and `install` have their own."""
+_FLAG = re.compile("--?[a-z-]+")
+
 MIN_SQLITE = (3, 34)
 """The version in RHEL 9."""
 TARGET_OPEN_FILES = 65536
@@ -147,32 +155,71 @@ RESERVED_FDS = 400
 
 def main(argv: list[str] | None = None) -> int:
     """Run the command and return its exit code."""
-    os.umask(0o077)
-    _open_standard_fds()
-    ini.trim_variable_names(os.environ)
-    captured, words = io.StringIO(), sys.argv[1:] if argv is None else argv
+    words = sys.argv[1:] if argv is None else argv
+    verb = next(iter(words), "")
     try:
-        try:
-            with contextlib.redirect_stdout(captured):
-                arguments = docopt.docopt(USAGE, words, version=f"p2pfs-node {VERSION}")
-        except docopt.DocoptExit as error:
-            # Print only the usage: the rest of docopt's message quotes arguments, which may contain a secret.
-            raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}\nTry p2pfs-node --help.") from None
-        except SystemExit:  # --help or --version
-            _write_stdout(captured.getvalue())
-            return 0
-        return _command(arguments)
+        if verb in VERBS and {"-h", "--help"} & set(words[1:words.index("--") if "--" in words else None]):
+            _write_stdout(_help_page(verb), needs_reader=False)
+        elif verb in ("install", "setup"):
+            _change_system(verb, words[1:])
+        else:
+            os.umask(0o077)
+            _open_standard_fds()
+            ini.trim_variable_names(os.environ)
+            if arguments := _parse(words):
+                _command(arguments)
     except errors.P2pfsError as error:
         print(logs.mark_as_error(f"p2pfs-node: error: {terminal.message(str(error))}"), file=sys.stderr)
         return error.exit_code
     except KeyboardInterrupt:
         return errors.Interrupted.exit_code
+    return 0
 
 
-def _command(arguments: dict[str, Any]) -> int:
+def _help_page(verb: str) -> str:
+    """Extract one subcommand's help from the usage text: its synopsis, description, options and examples."""
+    lines = re.findall(rf"^  (?:sudo )?p2pfs-node {verb} .*(?:\n      \S.*)?", USAGE, re.MULTILINE)
+    forms = 2 if verb == "restore" else 1
+    synopsis, examples = "\n".join(lines[:forms]), lines[forms:]
+    description = re.search(rf"^  {verb} .*\n(?:    .*\n)*", USAGE, re.MULTILINE)
+    options = re.findall(r"^  -.*\n(?:     .*\n)*", USAGE, re.MULTILINE)
+    flags = set(_FLAG.findall(synopsis))
+    verb_options = [text for text in options if flags & set(_FLAG.findall(text.split("  ")[1]))]
+    parts = [
+        "Usage:\n" + synopsis,
+        description[0].rstrip() if description else "",
+        "Options:\n" + "".join(verb_options).rstrip(),
+    ]
+    return "\n\n".join([*parts, *(["Examples:\n" + "\n".join(examples)] if examples else [])]) + "\n"
+
+
+def _change_system(verb: str, words: list[str]) -> None:
+    from p2pfs.setup.one_machine import setup
+    from p2pfs.setup.system_service import install
+
+    for line in (install if verb == "install" else setup)(words):
+        _write_stdout(f"{line}\n", needs_reader=False)  # `| head` must not leave the work half done
+
+
+def _parse(words: list[str]) -> dict[str, Any] | None:
+    """Return the arguments, or None after --help or --version. Raises UsageError."""
+    try:
+        with contextlib.redirect_stdout(captured := io.StringIO()):
+            return docopt.docopt(USAGE, words, version=f"p2pfs-node {VERSION}")
+    except docopt.DocoptExit as error:
+        # Print only the usage: the rest of docopt's message quotes arguments, which may contain a secret.
+        raise errors.UsageError(f"invalid arguments\n{error.usage.strip()}\nTry p2pfs-node --help.") from None
+    except SystemExit:
+        _write_stdout(captured.getvalue())
+        return None
+
+
+def _command(arguments: dict[str, Any]) -> None:
     path, overrides = arguments["--config"], arguments["-o"]
     if arguments["--listen"] is not None:
         overrides = [*overrides, f"node.listen={arguments['--listen']}"]
+    if arguments["--part-time"]:
+        overrides = [*overrides, "node.always_on=no"]
     if arguments["restore"] or arguments["--check-config"] or arguments["--print-config"]:
         for name in PROVISION_VARIABLES:  # a container has them for every command, and these start no node
             os.environ.pop(name, None)
@@ -180,10 +227,24 @@ def _command(arguments: dict[str, Any]) -> int:
         raise errors.UsageError("setup and install come before their options")
     if arguments["s3"]:
         _run_for_s3(arguments["--data"], overrides)
-    elif arguments["init"] or arguments["join"]:
-        _write_lines(_create_node(arguments, path or "node.ini", overrides))
+    elif arguments["init"]:
+        from p2pfs.setup.init import init
+
+        _write_lines(init(path or "node.ini", overrides, arguments["--yes"]))
+    elif arguments["join"]:
+        from p2pfs.setup.join import join
+
+        if (token := arguments["TOKEN"]) in (None, "-"):
+            token = terminal.ask_secret("The token of `p2pfs-cli invite` (not shown): ", MAX_TEXT)
+        _write_lines(join(token, path or "node.ini", overrides, is_confirmed=arguments["--yes"]))
     elif arguments["restore"]:
-        _write_lines(_restore(arguments, overrides))
+        from p2pfs.setup.restore import RestoreRequest, restore, restore_machine
+
+        request = RestoreRequest(
+            arguments["--data"], arguments["DISK"], arguments["--kit"], arguments["--passphrase-file"], overrides,
+            arguments["--host"], arguments["--yes"],
+        )
+        _write_lines(restore_machine(request) if path is None else restore(path, overrides, arguments["--yes"]))
     elif arguments["accept"]:
         from p2pfs.setup.accept import accept
 
@@ -203,7 +264,6 @@ def _command(arguments: dict[str, Any]) -> int:
         _check_config(path, overrides)
     else:
         _run(path, overrides)
-    return 0
 
 
 def _check_config(path: str, overrides: list[str]) -> None:
@@ -230,7 +290,7 @@ def _open_standard_fds() -> None:
         sys.stderr = open(2, "w", closefd=False)  # noqa: SIM115 - for as long as the process lives
 
 
-def _write_stdout(text: str) -> None:
+def _write_stdout(text: str, needs_reader: bool = True) -> None:
     """Write to standard output and flush, so that failing to deliver a secret or token is reported."""
     if sys.stdout is None:
         raise errors.UsageError("standard output is closed; give it a file, a pipe or /dev/null")
@@ -240,8 +300,10 @@ def _write_stdout(text: str) -> None:
         print(text, end="", flush=True)
     except OSError as error:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # avoids a second error from the flush at exit
-        if isinstance(error, BrokenPipeError):
-            sys.exit(128 + signal.SIGPIPE)  # the reader (`| head`) has exited
+        if isinstance(error, BrokenPipeError):  # the reader (`| head`) has exited
+            if needs_reader:
+                sys.exit(128 + signal.SIGPIPE)
+            return
         kind = errors.NoSpace if error.errno == errno.ENOSPC else errors.Refused
         raise kind(f"standard output: {(error.strerror or str(error)).lower()}") from None
 
@@ -252,44 +314,18 @@ def _write_lines(lines: Iterable[str]) -> None:
         _write_stdout(f"{line}\n")
 
 
-def _restore(arguments: dict[str, Any], options: list[str]) -> Iterable[str]:
-    from p2pfs.setup.restore import RestoreRequest, restore, restore_machine
-
-    if arguments["--config"] is not None:
-        return restore(arguments["--config"], options, arguments["--yes"])
-    return restore_machine(RestoreRequest(
-        arguments["--data"], arguments["DISK"], arguments["--kit"], arguments["--passphrase-file"], options,
-        arguments["--host"], arguments["--yes"],
-    ))
-
-
-def _create_node(arguments: dict[str, Any], path: str, options: list[str]) -> list[str]:
-    if arguments["init"]:
-        from p2pfs.setup.init import init
-
-        return init(path, options, arguments["--yes"])
-    from p2pfs.setup.join import join
-    from p2pfs.setup.questions import ask_secret
-
-    if (token := arguments["TOKEN"]) in (None, "-"):
-        token = ask_secret("The token of `p2pfs-cli invite` (not shown): ", MAX_TEXT)
-    return join(token, path, options, is_confirmed=arguments["--yes"])
-
-
 def _run_for_s3(folder: str, overrides: list[str]) -> None:
-    from p2pfs.setup import minio_webhooks, s3_quickstart
+    from p2pfs.setup import minio_variables, s3_quickstart
 
-    webhooks = minio_webhooks.pop_webhooks(os.environ)
+    webhooks = minio_variables.pop_webhooks(os.environ)
     requested = s3_quickstart.pop_settings(os.environ)
     path = s3_quickstart.ensure_node(folder, overrides, requested.ignored)
-    minio_webhooks.configure(webhooks, os.path.dirname(path), os.environ)
+    minio_variables.configure_webhooks(webhooks, os.path.dirname(path), os.environ)
 
     def on_ready(node: Node) -> None:
-        from p2pfs.node.services import authorities_for
 
         for line in requested.warnings:
             log.warning("%s", line)
-        node.services.is_provisioning = True
         reported = ""
         while True:
             try:
@@ -302,12 +338,12 @@ def _run_for_s3(folder: str, overrides: list[str]) -> None:
             except errors.P2pfsError as error:
                 log.error("cannot set up the S3 access key and buckets: %s", error)
                 return
-        node.services.is_provisioning, node.services.is_key_replaced = False, None
-        gateway = node.services.s3_gateway
+        node.provisioning.is_key_replaced = None
+        gateway = node.gateways.s3
         if not gateway.url:
             log.error("S3 clients are not served: %s", gateway.closed_reason)
             return
-        url, ca = gateway.url, authorities_for(node.services, gateway)
+        url, ca = gateway.url, node.gateways.authorities_for(gateway)
         if ca and is_wildcard(node.config.s3.listen):  # no certificate names that address
             url = f"https://127.0.0.1:{urlsplit(url).port}"
         text = s3_quickstart.format_credentials(url, key, sys.stdout is not None and sys.stdout.isatty())
@@ -329,9 +365,13 @@ def _run(
     out_of_memory.exit_on_memory_error()
     _check_sqlite()
     _raise_fd_limit(config.node.max_connections)
+    if config.node.always_on == "no":  # someone works at this machine; the priority of I/O follows that of the CPU
+        os.nice(PART_TIME_NICENESS)
     from p2pfs.node.node import Node  # imported late: other modes start faster and need no patching
 
-    Daemon(Node(config, is_key_replaced), config, lambda: load(path, overrides), Notifier(), on_ready).run()
+    node = Node(config, is_key_replaced, lambda: daemon.reload())
+    daemon: Daemon = Daemon(node, config, lambda: load(path, overrides), Notifier(), on_ready)
+    daemon.run()
 
 
 def _check_sqlite() -> None:
@@ -357,9 +397,9 @@ def _raise_fd_limit(connections: int) -> None:
 
 
 def _release_memory() -> float:
-    if spare_memory.release_unused():  # the load has fallen, so the heap has free parts too
+    if buffer_reuse.release_unused():  # the load has fallen, so the heap has free parts too
         linux.trim_heap()
-    return spare_memory.RELEASE_S
+    return buffer_reuse.RELEASE_S
 
 
 class Daemon:
@@ -398,11 +438,10 @@ class Daemon:
         try:
             for signum in (signal.SIGTERM, signal.SIGINT):
                 green.on_signal(signum, self._request_stop)
-            green.on_signal(signal.SIGHUP, self._reload)
-            self._node.services.reload = self._reload
+            green.on_signal(signal.SIGHUP, self.reload)
             green.on_signal(signal.SIGUSR1, self._dump)
             self._feed_watchdog()
-            self._group.loop("memory", _release_memory, delay_s=spare_memory.RELEASE_S)
+            self._group.loop("memory", _release_memory, delay_s=buffer_reuse.RELEASE_S)
             log.info("node ready", extra={
                 "address": self._node.address, "control": self._node.control_path, "id": self._node.identity.id,
             })
@@ -447,7 +486,7 @@ class Daemon:
 
     def _drain(self) -> None:
         try:
-            self._node.services.raft_node.prepare_stop()
+            self._node.engine.raft_node.prepare_stop()
             self._node.drain(GRACE_S)
         finally:
             self._stop()
@@ -473,8 +512,9 @@ class Daemon:
         log.error("shutdown took over %g s: exiting now; acknowledged writes are on disk", STOP_TIMEOUT_S)
         os._exit(1)
 
-    def _reload(self) -> str:
-        with self._node.services.reloading:
+    def reload(self) -> str:
+        """Read the configuration again. Return why the old one stays, or ""."""
+        with self._node.reloading:
             return "the node is stopping" if self._stop_requests else self._apply_config()
 
     def _apply_config(self) -> str:

@@ -142,6 +142,12 @@ class TooFewNodes(P2pfsError):
     is_retryable = True
 
 
+class Stale(TooFewNodes):
+    """A store has named content that the node cannot read. `Client.store` then sends it."""
+
+    token = "STALE"
+
+
 class Refused(P2pfsError):
     """The request was understood but refused, for example because of a limit, an identity or an existing file."""
 

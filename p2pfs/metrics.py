@@ -252,6 +252,7 @@ PENDING_CONVERSIONS = _gauge("pending_conversions", "Pins and objects that wait 
 REPLICAS_WANTED = _gauge("replicas_wanted", "Configured replication factor")
 REPLICAS_POSSIBLE = _gauge("replicas_possible", "Replication factor achievable with the current nodes")
 MEMBERS = _gauge("members", "Members that this node knows, by state", "state")
+IS_PART_TIME = _gauge("is_part_time", "1 if this node has `always_on = no`, and another has not")
 PINS = _gauge("pins", "Pins in the catalog, excluding tombstones")
 TOMBSTONES = _gauge("tombstones", "Records of removed pins in the catalog")
 MAX_PINS = _gauge("max_pins", "Configured limit on catalog records, including tombstones")

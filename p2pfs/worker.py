@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any
 
 from p2pfs import green
-from p2pfs.formats.problems import MAX_PROBLEM_CHARS, Problem
+from p2pfs.formats.problems import MAX_PROBLEM_CHARS, Problem, WorkerState
 
 
 class Worker:
@@ -27,7 +26,7 @@ class Worker:
         self._loops.append((name, step, delay_s, wakes_on))
 
     def start(self) -> None:
-        """Start the parts and the loops. It should not yield: other workers may have yet to set their callbacks."""
+        """Start the parts and the loops. It should not yield: other workers may have yet to restore their state."""
         for part in self.parts:
             part.start()
         for loop in self._loops:
@@ -47,14 +46,11 @@ class Worker:
         """Return the faults that this worker knows of, without those of its parts. Sends no request."""
         return []
 
-    def describe(self) -> dict[str, Any]:
+    def describe(self) -> WorkerState:
         """Return its entry in the `workers` of STATUS."""
         group = self._group
-        return {
-            "name": self.name, "state": "failing" if group.is_failing else "running" if len(group) else "off",
-            "progress": self.progress(), "errors": group.error_count,
-            "last_error": group.last_error[:MAX_PROBLEM_CHARS],
-        }
+        state = "failing" if group.is_failing else "running" if len(group) else "off"
+        return WorkerState(self.name, state, self.progress(), group.error_count, group.last_error[:MAX_PROBLEM_CHARS])
 
 
 def with_parts(workers: Iterable[Worker]) -> Iterator[Worker]:

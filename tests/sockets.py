@@ -21,8 +21,9 @@ from cryptography.hazmat.primitives import serialization
 
 from p2pfs.net import certificates, tls
 from p2pfs.net.client_connection import Connection, connect
-from p2pfs.net.framed_socket import Stream, TimeLimits
+from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Server, Session
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol.wire import Line
 
 IS_GREEN = gevent.monkey.is_module_patched("socket")

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from devtools import write_metrics
+from devtools.harness.all_verbs import VERBS
 from p2pfs import daemon, errors, metrics
 from p2pfs.catalog.catalog import Catalog
 from p2pfs.cli import usage
@@ -20,7 +21,7 @@ from p2pfs.cli.run_command import COMMANDS
 from p2pfs.config.options import ALL_OPTIONS
 from p2pfs.formats.crypt import directory_index, keys, links, segments
 from p2pfs.ledger.storage.writer import Ledger
-from p2pfs.net.framed_socket import TimeLimits
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol import wire
 from p2pfs.protocol.rights import Right
 from p2pfs.version import VERSION
@@ -43,33 +44,26 @@ def line_of(verb: wire.Verb) -> str:
 
 
 def test_protocol_lists_every_verb() -> None:
-    users = [verb for verb in wire.VERBS.values() if Right.MEMBER not in verb.needs and verb.name != "HELLO"]
-    members = [verb for verb in wire.VERBS.values() if verb not in users]
-    assert first_cells(section("PROTOCOL.md", "4.")) == [line_of(verb) for verb in members]
-    assert first_cells(section("PROTOCOL.md", "5.")) == [line_of(verb) for verb in users]
+    users = [verb for verb in VERBS.values() if Right.MEMBER not in verb.needs and verb.name != "HELLO"]
+    members = [verb for verb in VERBS.values() if verb not in users]
+    assert sorted(first_cells(section("PROTOCOL.md", "4."))) == sorted(map(line_of, members))
+    assert sorted(first_cells(section("PROTOCOL.md", "5."))) == sorted(map(line_of, users))
 
 
 def test_the_protocol_lists_what_each_right_is_for() -> None:
+    def needing(right: Right, verbs: dict[str, wire.Verb] = VERBS) -> list[str]:
+        return sorted(name for name, verb in verbs.items() if right in verb.needs)
+
     rows = {right: verbs for right, _, verbs in cells(section("PROTOCOL.md", "1.")) if right in RIGHTS}
-    members = [verb.name for verb in wire.VERBS.values() if Right.MEMBER in verb.needs]
-    assert first_cells(section("PROTOCOL.md", "4."))[1:] == [line_of(wire.VERBS[name]) for name in members]
     assert rows.pop("member") == "all of section 4 but HELLO"
     others = Right.STORE | Right.ADMINISTER | Right.JOIN | Right.MIRROR
     assert rows.pop("read") == "HELLO, and all of section 5 that needs none of the next four"
-    assert all((Right.READ in row.needs) != bool(row.needs & (others | Right.MEMBER)) for row in wire.VERBS.values())
-    assert rows.pop("local") == (
-        "FETCH, POUR, POURHEAD, READPLAIN, POURPLAIN, BROWSE, REPIN, UNPINS, ADMIT, LOGOUT, ROWS, CHANGE, UPLOAD, "
-        "WRITE, OBJECTS, LEAVES, SIGNER, KIT, the records FD, SOCKET and COMMIT"
-    )
-    local = [name for name, row in (wire.VERBS | wire.RECORDS).items() if Right.LOCAL in row.needs]
-    assert local == [
-        "FETCH", "POUR", "POURHEAD", "READPLAIN", "POURPLAIN", "BROWSE", "REPIN", "UNPINS", "ADMIT", "LOGOUT", "ROWS",
-        "CHANGE", "UPLOAD", "WRITE", "OBJECTS", "LEAVES", "SIGNER", "KIT", "FD", "SOCKET", "COMMIT",
-    ]
+    assert all((Right.READ in row.needs) != bool(row.needs & (others | Right.MEMBER)) for row in VERBS.values())
+    assert sorted(re.findall("[A-Z]+", rows.pop("local"))) == needing(Right.LOCAL, VERBS | wire.RECORDS)
     assert rows["administer"] == "the verbs below"
     rows["administer"] = " ".join(section("PROTOCOL.md", "1.").split("need *administer*:")[1].split(".")[0].split())
     for right, verbs in rows.items():
-        assert verbs.split(", ") == [row.name for row in wire.VERBS.values() if RIGHTS[right] in row.needs]
+        assert sorted(verbs.split(", ")) == needing(RIGHTS[right])
     assert list(rows) == ["store", "administer", "join", "mirror"]
 
 

@@ -21,31 +21,31 @@ MAX_MODULES = 25
 FOUNDATION = "errors version metrics patched < units green < base < config < formats < protocol worker < net local"
 ENGINE = "disks < cluster < catalog < ledger < content < repair"
 """The content-addressed peer store. Since it stands below them, it knows no buckets, no users and no HTTP."""
-NAMES = "metadata_copy buckets < access < s3_formats"
-FEATURES = "shares conversion health < backup < mirror"
-PROGRAMS = "client < node gateway < setup < cli daemon < __init__ __main__"
+NAMES = "transfers metadata_copy disk_health < buckets < access < s3_formats pins < restore health"
+FEATURES = "shares conversion backup mirror"
+"""None imports another. `admin` reports on all of them."""
+PROGRAMS = "admin < client < node gateway < setup < cli daemon < __init__ __main__"
 
 ORDER = {
     "": " < ".join((FOUNDATION, ENGINE, NAMES, FEATURES, PROGRAMS)),
     "disks": "layout < migrate < index < packs < blocks < set",
     "ledger": "raft rows < storage < raft_node < proposer < replicated_ledger",
-    "node": "gateway_child auto_https < gateway_process < certificate_watcher services < content < pins < recovery "
-    "< mirror < status < alerts conversion < handlers < node",
-    "node/handlers": "requests responses < access admin buckets content peers pins < verb_table",
-    "node/mirror/s3": "server < listing < < bucket_settings content_check plan "
-    "< objects < download < source",
-    "client": "answers reports minio_iam < rpc < download < encrypted_links < upload mount share < backup "
+    "node": "gateway_child < gateway_supervisor < certificate_watcher engine < subjects < node",
+    "mirror/s3": "http_client < listing < bucket_settings content_check version_mapping < source_bucket < download "
+    "< follower",
+    "client": "answers minio_iam < rpc < download < encrypted_links < upload mount share < backup "
     "< api < client",
     "gateway": "http < common < buckets oidc < ipfs s3 < files website < api web < share "
     "< anonymous_access console_key_checks < router < main",
-    "gateway/s3": "signing < request < auth < handlers < operations < sts < application",
+    "gateway/s3": "signing < request < policy_context < authorization < handlers < operations < sts < application",
 }
 """The order within each package, lowest first. A part may import only those to the left of its `<`."""
 
 PURE = (
     "formats.ipld", "formats.stripes", "formats.placement", "protocol", "cluster.swim", "cluster.cluster_time",
-    "catalog.pins", "ledger.raft", "content.stripes.rules", "repair.removal", "repair.audit.audit_schedule",
-    "repair.audit.block_decisions", "buckets.transactions", "buckets.turns", "health.health", "health.digest",
+    "catalog.pins", "ledger.raft", "content.stripes.rules", "repair.removal_rule", "repair.audit.audit_schedule",
+    "repair.audit.block_decisions", "buckets.transactions", "buckets.fair_commits", "health.health",
+    "health.status_summary",
 )
 """These take time, chance and bytes as arguments, so that a simulator or a model can run them."""
 IMPURE = {
@@ -144,16 +144,6 @@ def test_parts_of_a_package_import_only_parts_below_them(package: str) -> None:
     assert not violations, "\n".join(violations)
 
 
-def test_no_handler_imports_another() -> None:
-    violations = [
-        f"{location} imports {module}: move what both need to a package below the handlers"
-        for module, location, _ in all_imports()
-        if (folder := Path(location).parent).parent == Path("p2pfs/node/handlers")
-        and module.startswith(".".join(folder.parts) + ".")
-    ]  # ORDER forbids the imports between these folders
-    assert not violations, "\n".join(violations)
-
-
 def test_no_folder_has_too_many_modules() -> None:
     counts = Counter(str(path.parent.relative_to(PACKAGE.parent)) for path, _ in modules() if path.stem != "__init__")
     crowded = {folder: count for folder, count in counts.items() if count > MAX_MODULES}
@@ -169,11 +159,11 @@ def test_no_modules_import_each_other() -> None:
 
 def test_only_the_remover_and_rollbacks_discard_blocks() -> None:
     callers = {
-        str(path.relative_to(PACKAGE)) for path, layer in modules() if layer in ("node", *layers_of(ENGINE))
+        str(path.relative_to(PACKAGE)) for path, layer in modules() if layer not in ("client", "gateway", "cli")
         if path.parent.parent.name != "disks"
         if re.search(r"\b(store|local|_local|it)\.(discard|discard_from|delete)\b", path.read_text())
     }
-    rollbacks = {"content/replicate.py", "disks/local_store.py", "node/handlers/peers/blocks.py"}
+    rollbacks = {"content/replicate.py", "disks/local_store.py", "content/block_server.py"}
     assert callers == {"repair/remover.py", *rollbacks}, "propose it to the remover (docs/internals/REMOVAL.md)"
     planners = [PACKAGE / "disks/set" / f"{it}.py" for it in ("rebalance", "stripe_disks", "disk_copies")]
     assert not [it for it in planners if re.search(r"\.(discard|delete)", it.read_text())]
@@ -198,7 +188,7 @@ def test_the_rules_are_pure() -> None:
 
 def test_clients_take_only_pure_modules_from_a_node() -> None:
     """The gateway is a client too. They share a node's records and rules, and nothing that has a disk or a member."""
-    of_node = set(within("node", *layers_of(f"{ENGINE} {NAMES} {FEATURES}"))) - set(within("s3_formats"))
+    of_node = set(within("node", "admin", *layers_of(f"{ENGINE} {NAMES} {FEATURES}"))) - set(within("s3_formats"))
     shared = {it for module in within("client", "gateway") for it in uses()[module] & of_node}
     assert {module: found for module in shared if (found := reached_from(module) & IMPURE)} == {}
 
@@ -237,7 +227,7 @@ def test_importing_loads_no_gevent_and_patches_nothing(module: str) -> None:
 
 
 def test_a_node_starts_without_the_code_for_s3_sources() -> None:
-    slow = {"botocore", "p2pfs.node.mirror.s3", "p2pfs.s3_formats"}
+    slow = {"botocore", "p2pfs.mirror.s3", "p2pfs.s3_formats"}
     program = f"import p2pfs.node.node, sys; assert not {slow} & sys.modules.keys()"
     subprocess.run([sys.executable, "-c", program], timeout=60, cwd=PACKAGE.parent, check=True)
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from devtools.bench.bench import Bench
+from devtools.bench.machine import taken_bytes
 from devtools.bench.table import BenchRow, Goal
 from devtools.harness.checkout import VERSION_0_8, checkout
 from devtools.harness.cluster import ROOT, Cluster, free_port
@@ -72,4 +73,4 @@ def _cpu_s(store: Store, method: str, keys: list[str], size: int) -> float:
 
 def _space(store: Store) -> int:
     paths = (it for pattern in ("blocks/*/*", "packs/*.pack") for it in store.cluster.folder.rglob(pattern))
-    return sum(512 * it.stat().st_blocks for it in paths)
+    return sum(map(taken_bytes, paths))

@@ -85,15 +85,15 @@ def main() -> None:
     from p2pfs.gateway.common.node_client import NodeClient as Client
     from p2pfs.gateway.http.server import HttpServer
     from p2pfs.gateway.router import Router
-    from p2pfs.node import gateway_process
+    from p2pfs.node import gateway_supervisor
     from p2pfs.node.node import Node
 
     class Direct(Client):
         def read(self, ref: Any, offset: int = 0, length: int | None = None) -> Iterator[bytes]:
-            reader = services[0].reader
+            reader = engines[0].reader
             yield from reader.stream(CID.parse(str(ref)), offset, offset + (length or 0))
 
-    class Inside(gateway_process.GatewaySupervisor):
+    class Inside(gateway_supervisor.GatewaySupervisor):
         def _serve(self) -> None:
             router = Router(Direct(str(self._config.control_path)))
             router.configure(json.loads(self._settings()))
@@ -101,14 +101,14 @@ def main() -> None:
             HttpServer(self._listener, router).start()
             green.sleep(1e6)
 
-    services: list[Any] = []
+    engines: list[Any] = []
     begin = Node._start_workers
 
-    def begin_with_services(self: Node) -> None:
-        services.append(self.services)
+    def begin_with_engine(self: Node) -> None:
+        engines.append(self.engine)
         begin(self)
 
-    Node._start_workers = begin_with_services  # type: ignore[method-assign]
+    Node._start_workers = begin_with_engine  # type: ignore[method-assign]
     with mock.patch("p2pfs.node.node.GatewaySupervisor", Inside):
         sys.exit(daemon.main())
 

@@ -112,3 +112,9 @@ def loopback_s(size: int) -> float:
     seconds = time.monotonic() - begin
     sender.wait()
     return seconds
+
+
+def taken_bytes(path: Path) -> int:
+    """Return the space of a file, without what is preallocated after its end for later writes."""
+    info = path.lstat()
+    return min(512 * info.st_blocks, info.st_size + -info.st_size % 4096)

@@ -17,6 +17,7 @@ from devtools.competitors.seaweedfs import SeaweedFS
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import cpu_s
 from devtools.harness.s3 import S3Client, serving
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.buckets.rows import OBJECT, to_object
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import RowKey, Txn
@@ -108,7 +109,7 @@ def fill(cluster: Cluster, count: int) -> int:
     """Create copies of one object in batches of a thousand, and return their number."""
     at = 0
     with NodeClient(str(cluster[0].control)) as node:
-        model = to_object(node.ledger.rows(after=RowKey(OBJECT, "bench", "small/"), limit=1)["rows"][0])
+        model = to_object(node.ledger.rows(RowQuery(after=RowKey(OBJECT, "bench", "small/"), limit=1)).rows[0])
         while at < count:
             made = [model.replace(key=key_of(number)) for number in range(at, at + 1000)]
             node.ledger.change(Txn(tuple((it.row_key("bench"), it.value()) for it in made)))

@@ -25,6 +25,7 @@ from devtools.harness.cluster import Node, wait_until
 from devtools.harness.disk_census import Disk, DiskCensus, MapCopies, catalog, count_root, count_stripes, maps_of
 from devtools.harness.parity import pin_maps
 from p2pfs import Client, errors
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.gateway.common.node_client import NodeClient as LedgerClient
@@ -161,7 +162,7 @@ class ClusterChecker:
         with LedgerClient(str(node.control)) as client:
             for kind, bucket in itertools.product(("object", "version", "part"), BUCKETS):
                 row_key = [kind, bucket, "", -(2**63)]
-                while rows := client.ledger.rows(after=row_key, limit=PAGE_ROWS)["rows"]:
+                while rows := client.ledger.rows(RowQuery(after=row_key, limit=PAGE_ROWS)).rows:
                     row_key = rows[-1][:4]
                     objects |= {str(row[:4]): json.loads(row[5]) for row in rows}
         return {name: row for name, row in objects.items() if "cid" in row}  # a delete marker has none

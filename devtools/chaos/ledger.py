@@ -16,6 +16,7 @@ from devtools.chaos.workload import Fail
 from devtools.chaos.world import ChaosCluster
 from devtools.harness.linearizability import Operation, is_linear
 from p2pfs import errors
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import ABSENT, RowKey, Txn
 
@@ -64,7 +65,7 @@ class LedgerClients:
         row_key = RowKey("chaos", "", operation.key)
         change = Txn(((row_key, json.dumps({"v": operation.value})),))
         if operation.kind != "put":
-            row = client.ledger.rows(places=[row_key])["places"][0]
+            row = client.ledger.rows(RowQuery(places=[row_key])).places[0]
             value = None if row is None else json.loads(row[5])["v"]
             if operation.kind == "read":
                 operation.result = value

@@ -25,6 +25,7 @@ from devtools.harness.network import Network
 from devtools.harness.processes import run
 from devtools.harness.s3 import S3Client, S3Response
 from p2pfs import errors
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.gateway.common.node_client import NodeClient as LedgerClient
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
@@ -174,7 +175,7 @@ class ChaosCluster(Started):
     def is_current(self, node: Node) -> bool:
         """Return whether the node serves a ledger read, which proves that it has every acknowledged change."""
         with contextlib.suppress(errors.P2pfsError), LedgerClient(str(node.control)) as client:
-            return bool(client.ledger.rows(places=[RowKey("chaos", "", "")]))
+            return bool(client.ledger.rows(RowQuery(places=[RowKey("chaos", "", "")])))
         return False
 
     def await_voters(self) -> list[Node]:

@@ -84,8 +84,8 @@ STEPS = (
     Step("damage", Needs(), [DAMAGE], 3 * 3600, sample=[f'{DAMAGE} --sample="$SEED/10"']),
     # One test at a time, since several of them measure latency or use every core.
     Step("slow", Needs(
-        (*CI.debian, "chromium", "chromium-driver", "ffmpeg", "fio", "firefox-esr", "restic", "rsync", "s3cmd",
-         "s3fs", "wrk"),
+        (*CI.debian, "chromium", "chromium-driver", "ffmpeg", "fio", "firefox-esr", "haproxy", "restic", "rsync",
+         "s3cmd", "s3fs", "wrk"),
         (*CI.programs, "aws", "caddy", "garage", "geckodriver", "mc", "minio", "nginx", "node", "npm", "prometheus",
          "rclone", "s5cmd", "tofu", "weed"),
         ["api"], root=True, environments=["s3fs-2023"],

@@ -6,6 +6,9 @@ request by curl, and in parts by rclone.
 Small objects come from 32 connections of wrk, each PUT with a new key and new content. Figures are medians of the
 rounds. CPU time is that of all server processes, without the client.
 
+`--jobs=changes` is a comparison of its own, which needs root: new versions of files with p2pfs, rsync and restic.
+So is `--jobs=hard-disks`: p2pfs, minio or previous-disks on four simulated hard disks, new and aged.
+
 Programs are taken from .peers or PATH. With any system but p2pfs, the run needs root or user namespaces.
 """
 
@@ -26,8 +29,10 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path
 
 from devtools.bench.machine import empty_big_files
-from devtools.competitors import footprint, namespace, programs
+from devtools.competitors import footprint, hard_disks, namespace, programs
 from devtools.competitors.base import Competitor
+from devtools.competitors.changes import compare as changes
+from devtools.competitors.changes import series
 from devtools.competitors.conditions import Conditions
 from devtools.competitors.garage import Garage
 from devtools.competitors.jobs import JOBS, Round
@@ -51,6 +56,11 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--install", action="store_true", help="install missing programs into .peers")
     jobs = [*JOBS, footprint.JOB]
     parser.add_argument("--jobs", type=lambda text: text.split(","), default=jobs, help=f"of {','.join(jobs)}")
+    parser.add_argument("--series", type=lambda text: text.split(","), default=[*series.ALL], help="of `changes`")
+    parser.add_argument("--links", type=lambda text: text.split(","), default=[*changes.LINKS], help="fast,slow")
+    parser.add_argument("--versions", type=Path, nargs=2, help="two versions of your own, for `changes`")
+    parser.add_argument("--loads", type=lambda text: text.split(","), default=[*hard_disks.LOADS], help="of hard-disks")
+    parser.add_argument("--ages", type=lambda text: text.split(","), default=["new", "aged"], help="new,aged")
     parser.add_argument("--runs", type=int, default=5, help="rounds (5)")
     parser.add_argument("--size", type=int, default=256, help="MiB of the large object; less for slow systems (256)")
     parser.add_argument("--seconds", type=int, default=2, help="duration of each job with small objects (2)")
@@ -63,8 +73,13 @@ def parse(arguments: list[str]) -> argparse.Namespace:
     parser.add_argument("--json", type=Path, help="write all samples and the ratios to this file")
     parser.add_argument("systems", nargs="*", default=[*SYSTEMS], metavar="SYSTEM", help=f"of {', '.join(SYSTEMS)}")
     args = parser.parse_args(arguments)
-    if unknown := ({*args.jobs} - {*jobs}) | ({*args.systems} - SYSTEMS.keys()):
+    unknown = {*args.series} - {*series.ALL, ""} | {*args.links} - changes.LINKS.keys()
+    unknown |= {*args.loads} - hard_disks.LOADS.keys() | {*args.ages} - {"new", "aged"}
+    alone = {changes.JOB, hard_disks.JOB}
+    if unknown := unknown | ({*args.jobs} - {*jobs, *alone}) | ({*args.systems} - SYSTEMS.keys()):
         parser.error(f"unknown: {', '.join(sorted(unknown))}")
+    if (lone := alone.intersection(args.jobs)) and len(args.jobs) > 1:
+        parser.error(f"the job {min(lone)} runs alone")
     if min(args.runs, args.size, args.seconds) < 1:
         parser.error("--runs, --size and --seconds must be at least 1")
     return args
@@ -136,6 +151,10 @@ def main(arguments: list[str]) -> int:
     Competitor.conditions = Conditions(args.without_sha, args.profile)
     systems = [SYSTEMS[name] for name in args.systems]
     clients = {JOBS[name].client for name in args.jobs if name in JOBS}
+    if changes.JOB in args.jobs:
+        systems, clients = [], {*changes.PROGRAMS}
+    if hard_disks.JOB in args.jobs:
+        systems = [system for name, system in hard_disks.SYSTEMS.items() if name in args.systems]
     try:
         if args.install:
             programs.install(clients | {system.program for system in systems})
@@ -144,6 +163,10 @@ def main(arguments: list[str]) -> int:
     except programs.NotInstalled as missing:
         print(f"a program is missing: {missing}", file=sys.stderr)
         return 1
+    if changes.JOB in args.jobs:
+        own = {"given": series.given(*args.versions)} if args.versions else {}
+        changes.compare({name: series.ALL[name] for name in args.series if name} | own, args.links)
+        return 0
     results, absent = [], []
     for system in systems:
         try:
@@ -155,6 +178,9 @@ def main(arguments: list[str]) -> int:
     if args.congestion:
         namespace.set_congestion_control(args.congestion)
     sys.stderr.writelines(absent)
+    if hard_disks.JOB in args.jobs:
+        hard_disks.compare([it.system for it in results], [hard_disks.LOADS[it] for it in args.loads], args.ages)
+        return int(bool(absent))
     try:
         with tempfile.TemporaryDirectory(prefix="p2pfs-peers-", ignore_cleanup_errors=True) as folder:
             compare(results, args, Path(folder))

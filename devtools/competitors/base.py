@@ -92,6 +92,9 @@ class Competitor(Started):
         for daemon in self._daemons:
             daemon.wait(30)
 
+    def free_deleted(self) -> None:
+        """Return once the space of deleted objects can be used again."""
+
     def pids(self) -> list[int]:
         """Return the PIDs of the daemons. Their CPU time and memory include those of their children."""
         return [daemon.pid for daemon in self._daemons]

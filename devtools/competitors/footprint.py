@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from devtools.bench.machine import taken_bytes
 from devtools.competitors.base import BUCKET, Competitor
 from devtools.harness.processes import MIB, process_tree
 
@@ -53,8 +54,8 @@ def _totals(system: Competitor) -> Footprint:
     for path in filter(Path.is_file, system.folder.rglob("*")):
         with contextlib.suppress(FileNotFoundError):
             if re.search(system.content_files, str(path.relative_to(system.folder))):
-                space, files = space + 512 * path.stat().st_blocks, files + 1
+                space, files = space + taken_bytes(path), files + 1
             elif path.suffix != ".log" or path.parent != system.folder:
-                metadata += 512 * path.stat().st_blocks
+                metadata += taken_bytes(path)
     counters = [Path(f"/proc/{pid}/io").read_text().split() for it in system.pids() for pid in process_tree(it)]
     return Footprint(space, metadata, files, sum(int(it[it.index("write_bytes:") + 1]) for it in counters))

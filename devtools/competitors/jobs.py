@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from devtools.bench.machine import random_file
+from devtools.bench.machine import random_file, taken_bytes
 from devtools.competitors.base import BUCKET, Competitor
 from devtools.competitors.conditions import Profile
 from devtools.competitors.programs import find, output
@@ -220,5 +220,5 @@ def _disk_bytes(folder: Path) -> int:
     for parent, _, names in os.walk(folder):
         for name in names:
             with contextlib.suppress(FileNotFoundError):
-                total += 512 * os.lstat(os.path.join(parent, name)).st_blocks
+                total += taken_bytes(Path(parent, name))
     return total

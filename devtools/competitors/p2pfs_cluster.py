@@ -26,13 +26,15 @@ class P2pfs(Competitor):
     processes = 1
     hash = "sha2-256"
     nodes = NODES
+    replicas = 2
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        options = {"cluster.parity": self.does.redundancy, "cluster.replicas": "2", "cluster.write_quorum": "2"}
+        options = {"cluster.parity": self.does.redundancy, "cluster.write_quorum": "2"}
         disks = [folder / f"disk-{number}" for number in range(DISKS if self.nodes == 1 else 0)]
         for disk in disks:
-            disk.mkdir()
+            disk.mkdir(exist_ok=True)
+        options["cluster.replicas"] = str(self.replicas)
         options |= {"storage.hash": self.hash, "storage.disks": ",".join(map(str, disks))}
         self._cluster = Cluster(folder, self.nodes, **options)
         for node in self._cluster:
@@ -62,6 +64,10 @@ class P2pfs(Competitor):
     def close(self) -> None:
         """Kill the nodes."""
         self._cluster.close()
+
+    def free_deleted(self) -> None:
+        """Collect the garbage now."""
+        self._cluster[0].cli("gc", "--empty-trash", timeout=600)
 
     def pids(self) -> list[int]:
         """Return the nodes' PIDs."""

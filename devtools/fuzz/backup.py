@@ -6,14 +6,14 @@ import io
 import json
 
 from p2pfs import errors
-from p2pfs.backup import ledger_merge
+from p2pfs.backup.dump_and_load import parse_rows
 from p2pfs.client.backup.dump_reader import Dump, temporary_database
 from p2pfs.ledger.rows import Row, RowKey, Txn
 from p2pfs.ledger.storage import ledger_dump
 from p2pfs.ledger.storage.ledger_dump import DumpCheckpoint
-from p2pfs.node.handlers.admin import backup
-from p2pfs.node.handlers.admin.ledger import ConflictsRequest
 from p2pfs.protocol import wire
+from p2pfs.restore import ledger_merge
+from p2pfs.restore.verbs import ConflictsRequest, LoadRequest
 
 
 class MemoryTable:
@@ -75,7 +75,7 @@ def parse_conflicts(data: bytes) -> ledger_merge.Scope:
 
 def parse_load(data: bytes) -> list[Row]:
     """Parse the body of a LOAD and validate every row."""
-    rows = backup.parse_load(data)[0]
+    rows = parse_rows(wire.decode_body(LoadRequest, data).rows)
     for row in rows:
         ledger_merge.describe(row)
         ledger_merge.check(row)

@@ -10,10 +10,9 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.formats.ipld import branch, dag, dag_cbor_json, dagpb, hamt, unixfs, varint
 from p2pfs.formats.ipld.car import CarReader, frame, header
-from p2pfs.formats.ipld.chunker import Chunker
 from p2pfs.formats.ipld.cid import CID, DAG_CBOR, DAG_JSON, DAG_PB, RAW
 from p2pfs.formats.ipld.dagpb import PBLink
-from p2pfs.formats.ipld.import_profile import CHUNKERS, Profile, profile
+from p2pfs.formats.ipld.import_profile import CHUNKERS, Chunker, Profile, profile
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.formats.ipld.unixfs import UnixFs
 
@@ -42,7 +41,7 @@ def check_varints(parsed: tuple[bytes, tuple[int, int], tuple[int, int]]) -> Non
     assert wide_end <= varint.MAX_PROTOBUF_BYTES
     if end:
         assert (value, end) == (wide, wide_end)
-        assert varint.encode(value) == data[:end] and varint.length(value) == end
+        assert varint.encode(value) == data[:end]
 
 
 class ParsedCid(NamedTuple):

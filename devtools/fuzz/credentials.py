@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from p2pfs import errors
-from p2pfs.access import sessions, tokens
+from p2pfs.access import temporary_credentials, tokens
 from p2pfs.access.principal import subject_name, user_name
 from p2pfs.config import oidc
 from p2pfs.config.value_types import Kind
@@ -16,7 +16,7 @@ from p2pfs.gateway.s3 import sts
 from p2pfs.s3_formats.access import policies
 
 KEY = bytes(32)
-CLAIMS = sessions.Claims("s3", "k" * 128, 2**32, user_name("ü" * 200), "0" * 16)
+CLAIMS = temporary_credentials.Claims("s3", "k" * 128, 2**32, user_name("ü" * 200), "0" * 16)
 LONGEST_CLAIMS = CLAIMS._replace(nonce=f"{CLAIMS.nonce} {subject_name('p', 'ü' * 200)}")
 """The longest claims, and the only ones that are signed in the corpus."""
 OIDC_FIELDS = tuple(f" {it}=" for it in (*oidc.Provider._fields, *oidc.Rule._fields))
@@ -38,16 +38,16 @@ def parse_session(data: bytes) -> str:
     """Parse a session token. An input that begins like its claims is encoded first, so that mutations reach them."""
     token = data.decode("latin-1")
     if data.startswith(b"{"):
-        token = sessions.PREFIX + base64.urlsafe_b64encode(data + bytes(32)).decode().rstrip("=")
-    sessions.parse(token)
+        token = temporary_credentials.PREFIX + base64.urlsafe_b64encode(data + bytes(32)).decode().rstrip("=")
+    temporary_credentials.parse(token)
     return token
 
 
 def check_session(token: str) -> None:
     """Check that only the genuine token is accepted."""
     with contextlib.suppress(errors.IdentityRefused):
-        sessions.verify(KEY, token)
-        assert token == sessions.issue(KEY, CLAIMS).token
+        temporary_credentials.verify(KEY, token)
+        assert token == temporary_credentials.issue(KEY, CLAIMS).token
 
 
 def parse_session_policy(data: bytes) -> str:
@@ -58,7 +58,8 @@ def parse_session_policy(data: bytes) -> str:
 
 def check_session_policy(policy: str) -> None:
     """Check that a valid policy fits into a token, can be evaluated, and agrees with its shortcut."""
-    assert sessions.verify(KEY, sessions.issue(KEY, LONGEST_CLAIMS, policy).token).policy == policy
+    session = temporary_credentials.issue(KEY, LONGEST_CLAIMS, policy)
+    assert temporary_credentials.verify(KEY, session.token).policy == policy
     for action, resource in (("GetObject", "b/a/x"), ("ListBucket", "b"), ("ListAllMyBuckets", "")):
         policies.session_allows(policy, action, resource, {"s3:prefix": "a/", "aws:username": "a"}.get)
         for prefix in policies.session_prefixes(policy, action):

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+from p2pfs.admin.declared_buckets import DeclaredBucket, warnings
+from p2pfs.admin.verbs import SETTINGS, Declaration
 from p2pfs.base import ini
-from p2pfs.buckets.declarations import SETTINGS, Declaration
 from p2pfs.buckets.rows import BucketInfo
 from p2pfs.client.apply_file import parse_declarations
-from p2pfs.node.declared_buckets import DeclaredBucket, warnings
 
 BUCKET_SETTINGS = tuple(it for it in SETTINGS["bucket"] if it != "parity")
 _EMPTY = BucketInfo("one", 1, 0)

@@ -19,13 +19,14 @@ from p2pfs.client import credentials_file
 from p2pfs.cluster import members_file, revoked_file
 from p2pfs.cluster.swim import revocation
 from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.verbs import Table
 from p2pfs.config import loading
 from p2pfs.config.options import ALL_OPTIONS, Config
-from p2pfs.disks.index.places import Place, record_bytes
+from p2pfs.disks.index.pack_locations import Place, record_bytes
 from p2pfs.disks.packs import pack_format
 from p2pfs.disks.packs.pack_format import Window
 from p2pfs.formats.ipld.multihash import SHA2_256, matches, multihash
-from p2pfs.formats.json_records import decode
+from p2pfs.formats.json_records import decode, encode
 from p2pfs.formats.source_notes import SourceNotes
 from p2pfs.local.gitignore import Patterns
 from p2pfs.local.origin import Origin
@@ -80,7 +81,7 @@ def parse_members(data: bytes) -> list[Member]:
 
 def check_members(rows: list[Member]) -> None:
     """Check that the rows round-trip."""
-    assert [decode(Member, row.to_wire()) for row in rows] == rows
+    assert [decode(Member, encode(row, is_sparse=True)) for row in rows] == rows
 
 
 def parse_config(data: bytes) -> Config:
@@ -128,17 +129,18 @@ def parse_revoked(data: bytes) -> list[str]:
 
 def check_revoked(ids: list[str]) -> None:
     """Check that ids loaded from disk can be sent to peers."""
-    sent = ids[: revocation.MAX_IDS]
-    assert revocation.from_wire(revocation.to_wire(sent)) == sent
+    sent = Table(Member("a", "a", ()), [], tuple(ids[: revocation.MAX_IDS]))
+    assert Table.from_body(sent.to_body()) == sent
 
 
 def parse_pack(data: bytes) -> Window:
     """Parse a pack in which an intact record follows these bytes."""
-    return pack_format.parse(bytes(6), 0, data + pack_format.header(_LAST, Place(bytes(6), len(data), 4)) + b"last")
+    pack = data + pack_format.header(_LAST, Place(bytes(6), len(data), 4)) + b"last"
+    return pack_format.parse(bytes(6), 0, len(pack), lambda _: pack)
 
 
 def check_pack(window: Window) -> None:
-    """Check that the damage has cost no other block, and that each byte is accounted for once."""
+    """Check that the damage has cost no other block, and that all but padding is accounted for once."""
     last_at = window.end - record_bytes(_LAST, 4)
     # A removed record that is cut short covers what follows. A node never appends after one.
     is_covered = any(it.offset + record_bytes(block, it.size) > last_at for block, it in window.removed)
@@ -148,8 +150,8 @@ def check_pack(window: Window) -> None:
     ranges = [(it.offset, record_bytes(block, it.size)) for block, it in places]
     end = 0
     for offset, size in sorted(ranges + [(offset, len(data)) for offset, data in window.gaps]):
-        assert offset == end
-        end += size
+        assert 0 <= offset - end <= pack_format.MAX_PADDING_BYTES
+        end = offset + size
     assert end == window.end
 
 

@@ -6,16 +6,16 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.gateway.api import json_body
+from p2pfs.gateway.api import route_types
 from p2pfs.gateway.common import file_names, file_response
-from p2pfs.gateway.files.row_sources import decode_cursor
+from p2pfs.gateway.files.entry_sources import decode_cursor
 from p2pfs.gateway.http import conditional, proxies
 from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.http.conditional import ByteRange
 from p2pfs.gateway.http.parser import Head, RequestReader
-from p2pfs.gateway.ipfs import content_path, headers
+from p2pfs.gateway.ipfs import headers
 from p2pfs.gateway.ipfs.car_response import EntityBytes
-from p2pfs.gateway.ipfs.content_path import ContentPath
+from p2pfs.gateway.ipfs.headers import ContentPath
 from p2pfs.net.pacing.receiving import Inflow
 from p2pfs.s3_formats import cors_rules, lifecycle_rules
 
@@ -98,12 +98,12 @@ def parse_api_body(data: bytes) -> object:
     """Parse the JSON body of an API request, and convert the CORS rules or the lifecycle rule in it."""
     if b"CORSRules" in data:
         return cors_rules.to_text(cors_rules.parse(data))
-    return lifecycle_rules.with_rule([], json_body.parse_body(data, lifecycle_rules.LifecycleRule))
+    return lifecycle_rules.with_rule([], route_types.parse_body(data, lifecycle_rules.LifecycleRule))
 
 
 def parse_path(data: bytes) -> ContentPath:
     """Parse the part of a path after /ipfs/, already percent-decoded as by `RequestContext.words`."""
-    return content_path.parse(data.decode("utf-8", "surrogateescape").split("/"))
+    return headers.parse_path(data.decode("utf-8", "surrogateescape").split("/"))
 
 
 def check_path(parsed: ContentPath) -> None:

@@ -6,12 +6,14 @@ import contextlib
 import socket
 from typing import NamedTuple
 
+from devtools.harness.all_verbs import VERBS
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.net.client_connection import Connection
-from p2pfs.net.framed_socket import Stream, TimeLimits
+from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Server, Session
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.protocol import rights, wire
 from p2pfs.protocol.rights import Right
@@ -95,7 +97,7 @@ def serve(data: bytes) -> Exchange:
     peer = PEERS[data[0] % len(PEERS)] if data else PEERS[0]
     sent = b"".join(data[1:_MAX_SENT].splitlines(keepends=True)[:_MAX_LINES])
     server = Server(_spawn, _LIMITS)
-    server.handlers.update(dict.fromkeys(wire.VERBS, _handle))
+    server.handlers.update(dict.fromkeys(VERBS, _handle))
     ours, theirs = socket.socketpair()
     theirs.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
     with ours:

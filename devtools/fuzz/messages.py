@@ -8,38 +8,41 @@ import json
 import random
 import zlib
 from collections.abc import Iterable
-from functools import partial
 from typing import Any
 
+from devtools.harness.all_verbs import DECLARED
 from p2pfs import errors
 from p2pfs.catalog import pins
-from p2pfs.catalog.anti_entropy import format_digests, parse_digests
-from p2pfs.catalog.catalog import Digests
 from p2pfs.catalog.pins import Pin
-from p2pfs.catalog.replicated_catalog import PinResponse
-from p2pfs.catalog.version_refs import DatedRef, ShortCid
-from p2pfs.client import answers, reports
+from p2pfs.catalog.verbs import Digests, PinBatch, PinResponse
+from p2pfs.client.client import RESULTS
 from p2pfs.cluster.hlc import MAX_STAMP
-from p2pfs.cluster.swim.member import Member, gossip_from_wire, gossip_to_wire
-from p2pfs.cluster.swim.membership import Membership, SwimTiming
+from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.swim.membership import Membership
+from p2pfs.cluster.swim.table import SwimTiming
+from p2pfs.cluster.verbs import Table
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.json_records import encode
-from p2pfs.health import dashboard_stats
-from p2pfs.node.handlers import requests
-from p2pfs.node.handlers.pins import list_pins, remove_and_restore
-from p2pfs.node.pins import resolve_ref
-from p2pfs.node.status import capacity
-from p2pfs.node.status.health import NodeHealth
+from p2pfs.formats.version_refs import DatedRef, ShortCid
+from p2pfs.health import console_verbs
+from p2pfs.health.console_verbs import Traffic
+from p2pfs.health.verbs import NodeHealth
+from p2pfs.ledger.verbs import Learner, LedgerState, LedgerUpdate, Outcomes, Payload, Proposal, ReadIndex, StateQuery
+from p2pfs.pins import resolve_ref
 from p2pfs.protocol import arguments, block_batch, wire
+from p2pfs.protocol.block_verbs import MAX_TOKENS, Listing, PutOutcomes, Tokens
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.verbs import NOTHING
 from p2pfs.protocol.wire import decode_body
 
-Gossip = tuple[Member, list[Member]]
-SHAPES: list[Any] = [
-    shape for module in (answers, reports) for name, shape in sorted(vars(module).items())
-    if isinstance(shape, type) and hasattr(shape, "_fields") and shape is not CID
-]
+SHAPES: list[Any] = sorted({
+    shape for module in RESULTS for shape in vars(module).values()
+    if isinstance(shape, type) and hasattr(shape, "_fields") and shape.__module__ == module.__name__
+    if not hasattr(shape, "to_body")
+}, key=lambda shape: shape.__name__)
 """The types that a node can return to a client."""
+USER_VERBS = [verb for verb in DECLARED if Right.MEMBER not in verb.needs and verb.body_type not in (NOTHING, bytes)]
 
 
 def check_json(value: Any) -> None:
@@ -73,24 +76,21 @@ def check_cids(cids: list[CID]) -> None:
     assert parse_cids(block_batch.pack_cids(cids)) == cids
 
 
-def check_tokens(tokens: list[tuple[CID, int]]) -> None:
+def check_tokens(tokens: Tokens) -> None:
     """Check the limit of a DISCARD, and that the tokens round-trip."""
-    assert len(tokens) <= block_batch.MAX_TOKENS
-    assert block_batch.unpack_tokens(block_batch.pack_tokens(tokens)) == tokens
+    assert len(tokens) <= MAX_TOKENS
+    assert Tokens.from_body(tokens.to_body()) == tokens
 
 
-Outcomes = list[int | errors.P2pfsError | None]
+def check_listing(listing: Listing) -> None:
+    """Check the limits, and that the blocks round-trip."""
+    assert all(it.size <= wire.MAX_BLOCK for it in listing)
+    assert len(listing) > block_batch.MAX_BLOCKS_PER_BATCH or Listing.from_body(listing.to_body()) == listing
 
 
-def parse_outcomes(body: bytes) -> Outcomes:
-    """Parse one block outcome per line, up to the limit of a request."""
-    return block_batch.parse_outcomes(body, min(body.count(b"\n") + 1, block_batch.MAX_BLOCKS_PER_BATCH))
-
-
-def check_outcomes(outcomes: Outcomes) -> None:
+def check_outcomes(outcomes: PutOutcomes) -> None:
     """Check that the outcomes round-trip, except that long messages are truncated."""
-    again = block_batch.parse_outcomes(block_batch.format_outcomes(outcomes), len(outcomes))
-    for one, other in zip(outcomes, again, strict=True):
+    for one, other in zip(outcomes, PutOutcomes.from_body(outcomes.to_body()), strict=True):
         if isinstance(one, errors.P2pfsError):
             assert isinstance(other, errors.P2pfsError) and one.token == other.token
             assert str(one)[:300] == str(other)
@@ -102,14 +102,14 @@ def check_outcomes(outcomes: Outcomes) -> None:
 
 def parse_digests_body(body: bytes) -> tuple[bytes, Digests]:
     """Return the body of a DIGESTS response and its parsed form."""
-    return body, parse_digests(body)
+    return body, Digests.from_body(body)
 
 
 def check_digests(parsed: tuple[bytes, Digests]) -> None:
     """Check that digests have one encoding. Only the trailing time may have leading zeros."""
     body, digests = parsed
-    again = format_digests(digests)
-    assert again.rpartition(b"\n")[0] == body.rpartition(b"\n")[0] and parse_digests(again) == digests
+    again = digests.to_body()
+    assert again.rpartition(b"\n")[0] == body.rpartition(b"\n")[0] and Digests.from_body(again) == digests
 
 
 def check_pin_response(response: PinResponse) -> None:
@@ -119,8 +119,8 @@ def check_pin_response(response: PinResponse) -> None:
 
 
 def parse_pins(body: bytes) -> list[Pin]:
-    """Parse the body of PIN, or a PART of a BUCKET response."""
-    return [Pin.from_wire(row) for row in wire.parse_json(body, list)]
+    """Parse the body of PIN, or a PART of a DIFFPINS response."""
+    return list(PinBatch(body).parse())
 
 
 def check_pins(records: Iterable[Pin]) -> None:
@@ -137,15 +137,10 @@ def check_pins(records: Iterable[Pin]) -> None:
 
 # --- members -------------------------------------------------------------------------------------------
 
-def parse_gossip(body: bytes) -> Gossip:
-    """The body of PING and MEMBERS."""
-    return gossip_from_wire(wire.parse_json(body, dict))
-
-
-def check_gossip(gossip: Gossip) -> None:
+def check_gossip(gossip: Table) -> None:
     """Check the round trip, and that a membership table merges the rows in any order and stays within its bounds."""
-    sender, rows = gossip
-    assert parse_gossip(wire.dump_json(gossip_to_wire(sender, rows))) == gossip
+    sender, rows = gossip.sender, gossip.rows
+    assert Table.from_body(gossip.to_body()) == gossip
     tables = [_merged([sender, *rows], sender.id), _merged([*reversed(rows), sender], sender.id)]
     views = [sorted((row.id, row.precedence[:2]) for row in table.snapshot()[1:]) for table in tables]
     is_full = any(table.rejected_rows for table in tables)
@@ -173,28 +168,38 @@ def check_checkup(checkup: NodeHealth) -> None:
 
 def check_shards(shards: str) -> None:
     """Check that merging the states with themselves changes nothing."""
-    assert dashboard_stats.merge_shard_maps([shards, shards]) == shards
+    assert console_verbs.merge_shard_maps([shards, shards]) == shards
 
 
-def check_traffic(hour: list[dashboard_stats.TrafficSample]) -> None:
+def check_traffic(hour: list[console_verbs.TrafficSample]) -> None:
     """Check that the traffic round-trips, and that sums of it can be sent too."""
-    assert dashboard_stats.parse_traffic(dashboard_stats.traffic_to_wire(hour)) == hour
-    dashboard_stats.parse_traffic(dashboard_stats.traffic_to_wire(dashboard_stats.sum_traffic([hour, hour])))
+    assert wire.decode_body(Traffic, wire.encode_body(Traffic.of(hour))).samples() == hour
+    wire.decode_body(Traffic, wire.encode_body(Traffic.of(console_verbs.sum_traffic([hour, hour])))).samples()
+
+
+# --- the ledger ----------------------------------------------------------------------------------------
+
+LEDGER_MESSAGES = (Payload, Learner, LedgerUpdate, Proposal, Outcomes, ReadIndex, StateQuery, LedgerState)
+
+
+def parse_ledger_message(data: bytes) -> Any:
+    """Parse a request or response of the ledger's verbs. The first byte selects the type."""
+    return decode_body(LEDGER_MESSAGES[sum(data[:1]) % len(LEDGER_MESSAGES)], data[1:])
+
+
+def check_ledger_message(message: Any) -> None:
+    """Check that what is sent on can be parsed."""
+    decode_body(type(message), wire.encode_body(message))
 
 
 # --- clients -------------------------------------------------------------------------------------------
 
 def parse_options(body: bytes) -> None:
-    """The JSON of STORE and IMPORT, and that of the verbs with flags."""
-    for parse in (
-        requests.read_options,
-        list_pins.PageRequest.parse,
-        remove_and_restore.RemoveRequest.parse,
-        partial(decode_body, capacity.NodeCapacity),
-    ):
+    """The JSON of each request that users and gateways send."""
+    wire.parse_json(body, dict)
+    for verb in USER_VERBS:
         with contextlib.suppress(errors.UsageError, errors.ProtocolError):
-            parse(body)
-    requests.read_flags(body, "wait", "dry_run", "undo")
+            wire.decode_request(verb, (), body)
 
 
 def parse_response(data: bytes) -> Any:

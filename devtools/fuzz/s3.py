@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 
 from devtools.harness.arrived_body import ArrivedBody
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.s3 import addressing, form_parser, inputs, signing
+from p2pfs.gateway.s3 import form_parser, inputs, request, signing
 from p2pfs.gateway.s3.handlers import copy_object, post_object
 from p2pfs.gateway.s3.payload import Payload, take_arrived
 from p2pfs.s3_formats import (
@@ -49,7 +49,7 @@ def parse_request(data: bytes) -> signing.SignatureClaim | None:
     method, _, target = first.partition(" ")
     path, _, query = target.partition("?")
     headers = _headers(rest)
-    addressing.parse_address(path, headers.get("host", ""), ["s3.example"])
+    request.parse_address(path, headers.get("host", ""), ["s3.example"])
     if copy_object.SOURCE in headers:
         copy_object.parse_source(headers[copy_object.SOURCE])
     sse.requested_settings(inputs.from_query(method, query, headers)[1], {})

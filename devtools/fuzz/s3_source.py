@@ -8,10 +8,10 @@ from typing import cast
 from p2pfs.buckets.rows import BucketInfo
 from p2pfs.ledger.rows import Row
 from p2pfs.mirror.omissions import Omissions
+from p2pfs.mirror.s3.bucket_settings import BucketFacts, MinioAccount, read_bucket
+from p2pfs.mirror.s3.http_client import Server
+from p2pfs.mirror.s3.listing import Keys, list_keys
 from p2pfs.mirror.source_rows import checked
-from p2pfs.node.mirror.s3.bucket_settings import BucketFacts, MinioAccount, read_bucket
-from p2pfs.node.mirror.s3.listing import Keys, list_keys
-from p2pfs.node.mirror.s3.server import Server
 from p2pfs.s3_formats.access import policies
 
 

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import re
-
-from p2pfs.content.stripes.rules import counts
-from p2pfs.content.stripes.rules.counts import StripeCounts
-from p2pfs.errors import P2pfsError
+from p2pfs.cluster.former_block_verbs import parse_run
+from p2pfs.content.stripes.rules import decisions
 from p2pfs.formats.ipld.cid import CID, DAG_JSON
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.formats.json_records import decode, encode
-from p2pfs.formats.redundancy import MAX_DATA, MAX_PARITY, Coding
+from p2pfs.formats.redundancy import Coding
 from p2pfs.formats.stripes import stripe_map
+from p2pfs.formats.stripes.status_records import StripeCounts
 from p2pfs.formats.stripes.stripe_map import MapBlock
-from p2pfs.protocol import stripe_messages, wire
+from p2pfs.health import stripe_health
+from p2pfs.protocol import block_verbs, wire
+from p2pfs.protocol.block_verbs import Listing
 
 
 def parse_map(data: bytes) -> MapBlock:
@@ -42,55 +42,15 @@ def check_coding(parsed: tuple[str, Coding]) -> None:
     assert str(coding) == text and wire.parse_json(f'["{text}"]'.encode("ascii"), list) == [text]
 
 
-def parse_earlier(data: bytes) -> list[CID]:
-    """The argument of PLACE that lists the earlier blocks."""
-    return stripe_messages.parse_earlier(data.decode("utf-8", "surrogateescape"))
-
-
-def check_earlier(cids: list[CID]) -> None:
-    """Check the limit, and that the CIDs round-trip."""
-    assert len(cids) <= MAX_DATA + MAX_PARITY
-    assert stripe_messages.parse_earlier(stripe_messages.format_earlier(cids)) == cids
-
-
-def parse_blocks(data: bytes) -> list[tuple[CID, int]]:
-    """The argument of STOW, for a body of the length that it claims."""
-    length = sum(map(int, re.findall(rb":([0-9]{1,7})", data)))
-    return stripe_messages.parse_blocks(data.decode("utf-8", "surrogateescape"), length)
-
-
-def check_blocks(blocks: list[tuple[CID, int]]) -> None:
-    """Check the limit, and that the blocks round-trip."""
-    assert len(blocks) <= stripe_messages.MAX_PLACED
-    assert parse_blocks(stripe_messages.format_blocks(blocks).encode()) == blocks
-
-
-def parse_groups(data: bytes) -> list[list[CID]]:
-    """The argument of STOW that lists the earlier blocks, for up to the limit of blocks."""
-    count = min(data.count(b"/") + 1, stripe_messages.MAX_PLACED)
-    return stripe_messages.parse_groups(data.decode("utf-8", "surrogateescape"), count)
-
-
-def check_groups(groups: list[list[CID]]) -> None:
-    """Check that the groups round-trip."""
-    assert parse_groups(stripe_messages.format_groups(groups).encode()) == groups
-
-
-def parse_stowed(body: bytes) -> list[tuple[str, int | None] | P2pfsError]:
-    """The response to a STOW of one block per line."""
-    return stripe_messages.parse_stowed(body, body.count(b"\n") + 1)
-
-
-def check_stowed(outcomes: list[tuple[str, int | None] | P2pfsError]) -> None:
-    """Check that the disks, tokens and kinds of errors round-trip."""
-    for before, after in zip(outcomes, parse_stowed(stripe_messages.format_stowed(outcomes)), strict=True):
-        assert before == after if isinstance(before, tuple) else type(before) is type(after)
+def parse_former_run(data: bytes) -> Listing:
+    """The arguments of TAKES or STOW."""
+    return parse_run(*data.decode("utf-8", "surrogateescape").split(" ", 1))
 
 
 def parse_lengths(body: bytes) -> list[int]:
-    """The response to a TAKES of two blocks of up to 100 bytes."""
-    header_bytes = 2 * stripe_messages.LENGTH.size
-    return stripe_messages.parse_lengths(body[:header_bytes], [100, 100], len(body) - header_bytes)
+    """The response to a GETBLOCKS of two blocks of up to 100 bytes."""
+    header_bytes = 2 * block_verbs.LENGTH.size
+    return block_verbs.parse_lengths(body[:header_bytes], [100, 100], len(body) - header_bytes)
 
 
 def check_lengths(lengths: list[int]) -> None:
@@ -100,12 +60,12 @@ def check_lengths(lengths: list[int]) -> None:
 
 def parse_locations(body: bytes) -> list[list[str]]:
     """The response to a LOCATE of one block per line, up to the limit of a request."""
-    return stripe_messages.parse_locations(body, min(body.count(b"\n"), stripe_messages.MAX_LOCATED))
+    return block_verbs.parse_locations(body, min(body.count(b"\n"), block_verbs.MAX_LOCATED))
 
 
 def check_locations(locations: list[list[str]]) -> None:
     """Check that the locations round-trip."""
-    assert parse_locations(stripe_messages.format_locations(locations)) == locations
+    assert parse_locations(block_verbs.format_locations(locations)) == locations
 
 
 def parse_counts(body: bytes) -> StripeCounts:
@@ -116,6 +76,6 @@ def parse_counts(body: bytes) -> StripeCounts:
 def check_counts(value: StripeCounts) -> None:
     """Check that the counts round-trip, and that `status` can add and describe them."""
     assert parse_counts(wire.dump_json(encode(value))) == value
-    totals = counts.total_counts([value, value])
-    assert all(counts.stripe_problems(totals, ["node"], []))
-    assert bool(counts.summary(totals)) == (value.survival is not None)
+    totals = decisions.total_counts([value, value])
+    assert all(stripe_health.stripe_problems(totals, ["node"], []))
+    assert bool(stripe_health.summary(totals)) == (value.survival is not None)

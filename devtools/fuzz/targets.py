@@ -13,6 +13,7 @@ from devtools.fuzz import (
            content,
            credentials,
            declarations,
+           deltas,
            encrypted,
            files,
            gateway,
@@ -26,20 +27,20 @@ from devtools.fuzz import (
            stripes,
 )
 from devtools.fuzz.harness import Target
+from devtools.harness.all_verbs import VERBS
 from p2pfs import errors
 from p2pfs.access import tokens
+from p2pfs.access.verbs import JoinResponse
 from p2pfs.backup import recovery_kit
 from p2pfs.buckets.master_keys import key_text
-from p2pfs.catalog import pins
 from p2pfs.catalog.pins import Pin
-from p2pfs.catalog.replicated_catalog import PinResponse
+from p2pfs.catalog.verbs import PinResponse, RecordDigests
 from p2pfs.client import credentials_file
 from p2pfs.client.minio_iam import parse as parse_iam_export
 from p2pfs.cluster.clock_file import parse_checkpoint
-from p2pfs.cluster.handshake import parse_hello
 from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.verbs import Table
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS
-from p2pfs.content.stripes.rules.counts import StripeCounts
 from p2pfs.disks.json_checksum import add_checksum
 from p2pfs.errors import Malformed, ProtocolError, UsageError
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
@@ -47,25 +48,30 @@ from p2pfs.formats.crypt.links import MAX_CHARS
 from p2pfs.formats.ipld import dagpb, unixfs
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.source_notes import SourceNotes
-from p2pfs.health import dashboard_stats
+from p2pfs.formats.stripes.status_records import StripeCounts
+from p2pfs.health import console_verbs
 from p2pfs.health.alerts import TargetState
-from p2pfs.health.record_file import CAPACITY, HISTORY
+from p2pfs.health.console_verbs import Traffic
+from p2pfs.health.recorders import CAPACITY, HISTORY
+from p2pfs.health.verbs import NodeHealth
 from p2pfs.metadata_copy.position import parse_starts
 from p2pfs.metadata_copy.settings_file import parse_settings
 from p2pfs.metadata_copy.tail import parse_batch
-from p2pfs.mirror.messages import Follow, Page
+from p2pfs.mirror.feed_verbs import Follow, Page
+from p2pfs.mirror.s3.bucket_settings import parse_account
+from p2pfs.mirror.s3.http_client import UNREADABLE
 from p2pfs.net import certificates
-from p2pfs.node.handlers.admin.ledger import ConflictsRequest
-from p2pfs.node.handlers.requests import OPTIONS
-from p2pfs.node.mirror.s3.bucket_settings import parse_account
-from p2pfs.node.mirror.s3.server import UNREADABLE
-from p2pfs.node.status.health import NodeHealth
-from p2pfs.protocol import block_batch, invitation, wire
+from p2pfs.pins.verbs import PageRequest, RemoveRequest, StoreOptions
+from p2pfs.protocol import invitation, wire
+from p2pfs.protocol.block_verbs import Listing, PutOutcomes, Tokens
+from p2pfs.protocol.hello import Hello
+from p2pfs.protocol.verbs import FORMER_NAMES
 from p2pfs.protocol.wire import decode_body
+from p2pfs.restore.verbs import ConflictsRequest
 from p2pfs.s3_formats.error_codes import S3Error
-from p2pfs.setup.join import parse_join_response
+from p2pfs.setup.join import checked_response
 
-_VERBS = tuple(wire.VERBS) + tuple(wire.RECORDS) + (" ", "\r\n", "%", "%0a", "-", "check", "renew")
+_VERBS = (*VERBS, *FORMER_NAMES, *wire.RECORDS, " ", "\r\n", "%", "%0a", "-", "check", "renew")
 _REPLIES = ("OK ", "PART ", "ERR ", *errors.BY_TOKEN)
 _CIDS = ("bafkrei", "bafybei", "Qm", "z", "k", "K", "B", "f", "F", "bafkqa", "f01", "\xe2\x84\xaa")
 _JSON = ("{", "}", "[", "]", ":", ",", '"', "\\u0000", "\\ud800", "null", "true", "NaN", "1e999", "1.5")
@@ -89,32 +95,42 @@ TARGETS: dict[str, Target] = {
         Target("json", lambda body: wire.parse_json(body, dict), (ProtocolError,), messages.check_json, _JSON),
         Target("blocks", messages.parse_blocks, (ProtocolError,), messages.check_blocks, _CIDS),
         Target("cids", messages.parse_cids, (ProtocolError,), messages.check_cids, _CIDS),
-        Target("tokens", block_batch.unpack_tokens, (ProtocolError,), messages.check_tokens, _CIDS),
+        Target("tokens", Tokens.from_body, (ProtocolError,), messages.check_tokens, _CIDS),
         Target(
-            "outcomes", messages.parse_outcomes, (ProtocolError,), messages.check_outcomes, (*_REPLIES, "old", "new ")
+            "outcomes", PutOutcomes.from_body, (ProtocolError,), messages.check_outcomes, (*_REPLIES, " old", " new ")
         ),
         Target("digests", messages.parse_digests_body, (ProtocolError,), messages.check_digests, max_bytes=16384),
         Target(
             "pin-response", partial(decode_body, PinResponse), (ProtocolError,), messages.check_pin_response,
             (*PinResponse._fields, *_JSON),
         ),
-        Target("bucket", pins.split_digests, (ProtocolError,)),
+        Target("bucket", RecordDigests.from_body, (ProtocolError,)),
         Target("pins", messages.parse_pins, (ProtocolError,), messages.check_pins, Pin._fields + _JSON + _CIDS),
         Target(
             "news",
-            messages.parse_gossip,
+            Table.from_body,
             (ProtocolError,),
             messages.check_gossip,
             ("from", "rows", *Member._fields, *_JSON),
         ),
         Target(
-            "options", messages.parse_options, (UsageError, ProtocolError), words=(*OPTIONS, "wait", "undo", *_JSON)
+            "options", messages.parse_options, (UsageError, ProtocolError),
+            words=(*StoreOptions._fields, *PageRequest._fields, *RemoveRequest._fields, "wait", *_JSON)
         ),
-        Target("hello", parse_hello, (ProtocolError,), words=_JSON),
+        Target("hello", partial(decode_body, Hello), (ProtocolError,), words=_JSON),
+        Target(
+            "ledger-message", messages.parse_ledger_message, (ProtocolError,), messages.check_ledger_message,
+            ("clerk", "page", "history", "level", "keeper", "\n", *_JSON),
+        ),
         Target("health", partial(decode_body, NodeHealth), (ProtocolError,), messages.check_checkup, _JSON),
         Target("alerts", partial(decode_body, dict[str, TargetState]), (ProtocolError,), words=_JSON),
-        Target("shards", dashboard_stats.parse_shards, (ProtocolError,), messages.check_shards, ("0" * 4096, "1" * 64)),
-        Target("traffic", dashboard_stats.parse_traffic, (ProtocolError,), messages.check_traffic, ("steps", *_JSON)),
+        Target(
+            "shards", console_verbs.ShardMap.from_body, (ProtocolError,), messages.check_shards, ("0" * 4096, "1" * 64)
+        ),
+        Target(
+            "traffic", lambda it: wire.decode_body(Traffic, it).samples(), (ProtocolError,), messages.check_traffic,
+            ("steps", *_JSON)
+        ),
         Target("answer", messages.parse_response, (ProtocolError,), messages.check_response, _JSON),
         Target(
             "ref",
@@ -162,10 +178,10 @@ TARGETS: dict[str, Target] = {
             ('"k":', '"leaves":', '"parity":', '"maps":', '{"/":"', "bagu", *_CIDS, *_JSON),
         ),
         Target("coding", stripes.parse_coding, (ProtocolError,), stripes.check_coding, ("+", ",", ",pending", *_CIDS)),
-        Target("earlier", stripes.parse_earlier, (ProtocolError,), stripes.check_earlier, (",", "-", *_CIDS)),
-        Target("places", stripes.parse_blocks, (ProtocolError,), stripes.check_blocks, (",", ":", ":70000", *_CIDS)),
-        Target("groups", stripes.parse_groups, (ProtocolError,), stripes.check_groups, ("/", ",", "-", *_CIDS)),
-        Target("stowed", stripes.parse_stowed, (ProtocolError,), stripes.check_stowed, (" old", " new ", " ERR ")),
+        Target("listing", Listing.from_body, (ProtocolError,), messages.check_listing, (",", " -", " 70000", *_CIDS)),
+        Target("places", stripes.parse_former_run, (ProtocolError,), messages.check_listing, (*",:/ -", *_CIDS)),
+        Target("signatures", deltas.parse_signatures, (ProtocolError,), deltas.check_signatures, ("\1\0", "d\0")),
+        Target("ranges", deltas.parse_ranges, (ProtocolError, UsageError), deltas.check_ranges, ("[0,1]", "-1", "513")),
         Target("lengths", stripes.parse_lengths, (ProtocolError,), stripes.check_lengths, ("\0\0\0",)),
         Target("locations", stripes.parse_locations, (ProtocolError,), stripes.check_locations, (" ", "\n")),
         Target(
@@ -504,8 +520,12 @@ TARGETS: dict[str, Target] = {
             ("a" * 64, "/", "..", "%2f", "%2e", "%00"),
         ),
         Target("share-head", share.parse_head, (errors.Corrupt,), share.check_head, ("version", *_JSON)),
+        Target("share-batch", share.parse_batch, (UsageError,), share.check_batch, ("files", "ranges", "have", *_JSON)),
         Target("share-url", share.parse_url, (UsageError,), share.check_url, ("/share/", "@", ":", "[", "%", "#")),
-        Target("welcome", parse_join_response, (ProtocolError,), words=("secrets", "seeds", "options", *_JSON)),
+        Target(
+            "welcome", lambda it: checked_response(wire.decode_body(JoinResponse, it)), (ProtocolError,),
+            words=("secrets", "seeds", "options", *_JSON)
+        ),
         Target(
             "csr",
             files.parse_csr,

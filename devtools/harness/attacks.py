@@ -22,11 +22,13 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import devtools.harness.all_verbs  # noqa: F401
 from devtools.harness.cluster import ROOT
 from p2pfs import errors
 from p2pfs.catalog.pins import Pin
 from p2pfs.cluster.hlc import MAX_AHEAD_MS, stamp_of
-from p2pfs.cluster.swim.member import MAX_INCARNATION, Member, gossip_to_wire
+from p2pfs.cluster.swim.member import MAX_INCARNATION, Member
+from p2pfs.cluster.verbs import Table
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.net import certificates, tls
@@ -78,7 +80,7 @@ class Target:
 
     def broadcasts(self, rows: list[Member]) -> bytes:
         """Encode a membership broadcast from this member."""
-        return wire.dump_json(gossip_to_wire(self.member, rows))
+        return Table(self.member, rows).to_body()
 
 
 # --- unauthenticated clients -------------------------------------------------------------------------
@@ -215,7 +217,7 @@ def questions(target: Target) -> Iterator[None]:
 
     def send(connection: Connection) -> None:
         connection.request("HAVE", "check", body=body)
-        list(connection.stream("BUCKET", os.getpid() % 256, body=b""))
+        list(connection.stream("DIFFPINS", os.getpid() % 256, body=b""))
 
     return _repeat(target, send)
 

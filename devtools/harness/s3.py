@@ -17,6 +17,7 @@ from typing import NamedTuple
 from urllib.parse import quote, urlencode
 from xml.etree import ElementTree
 
+from devtools.harness.all_verbs import send_raw
 from devtools.harness.cluster import Cluster, free_port
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
@@ -42,8 +43,9 @@ def serving(folder: Path, **options: str) -> Iterator[tuple[Cluster, list[int]]]
 def make_key(control: Path, access: str = ACCESS, role: str = "admin", bucket: str = "") -> None:
     """Create an access key, by default the one that `S3Client` signs with."""
     with NodeClient(str(control)) as client:
-        client.transport.query(
-            "KEYS", {"do": "new", "role": role, "access_key": access, "secret_key": SECRET, "bucket": bucket}
+        send_raw(
+            client, "KEYS",
+            body={"do": "new", "role": role, "access_key": access, "secret_key": SECRET, "bucket": bucket}
         )
 
 

@@ -22,9 +22,10 @@ from devtools.manual_test.pages import Pages
 MACHINES = 4
 STEPS: tuple[Callable[..., None], ...] = (
     one_machine.walk, one_machine.data_disk, one_machine.system_disk, one_machine.https, one_machine.take_over,
-    operating.install, using.content, using.encryption, using.http, using.clients, using.buckets, operating.inspect,
-    operating.ledger, operating.master_keys, operating.read_a_disk, operating.change, operating.alert, operating.disks,
-    operating.parity, operating.replace, operating.restore_data_dir, operating.restore_machine, operating.restore,
+    operating.install, using.content, using.encryption, using.http, using.clients, using.buckets, using.one_address,
+    operating.inspect, operating.ledger, operating.master_keys, operating.read_a_disk, operating.change,
+    operating.alert, operating.disks, operating.parity, operating.replace, operating.restore_data_dir,
+    operating.restore_machine, operating.restore,
 )
 
 

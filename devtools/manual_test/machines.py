@@ -18,7 +18,7 @@ from devtools.harness.processes import process_tree
 
 IMAGE = ROOT / ".debian-manual"
 DEBIAN = ("systemd-sysv,dbus,libpam-systemd,dbus-user-session,iproute2,python3-venv,python3-dev,gcc,curl,jq,sqlite3,"
-          "libssl-dev,b3sum,openssl,openssh-server,rclone,fuse3,prometheus,restic")
+          "libssl-dev,b3sum,openssl,openssh-server,rclone,fuse3,prometheus,restic,haproxy")
 TOOLS = ("awscli", "botocore", "ipfsspec")
 """Installed with pip in their own environment, because Debian's aws is too old to read its endpoint from a variable."""
 PROFILE = """
@@ -159,3 +159,9 @@ class Machine(Started):
         children = process_tree(self._booted.pid)[1:] if self._booted else []
         is_booted = len(children) > 2 and Path(f"/proc/{children[0]}/root").samefile(self.disk)
         return children[0] if is_booted else None
+
+
+def settle(*machines: Machine) -> None:
+    """Wait until exactly these machines are alive and each reports that it is healthy."""
+    for machine in machines:
+        machine.until(f"test $(p2pfs-cli peers | grep -c ' alive ') = {len(machines)} && p2pfs-cli status")

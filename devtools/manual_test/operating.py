@@ -4,19 +4,13 @@ from __future__ import annotations
 
 import re
 
-from devtools.manual_test.machines import Machine
+from devtools.manual_test.machines import Machine, settle
 from devtools.manual_test.pages import Pages
 from devtools.manual_test.using import write_command
 
 DATA_DIR = "/var/lib/p2pfs"
 CHECK_MOVIE = "p2pfs-cli cat movie.mkv | cmp - ~alice/movie.mkv"
 CHECK_OBJECT = "p2pfs-cli cat s3://notes/kept.jpg | cmp - ~alice/a.jpg"
-
-
-def settle(*machines: Machine) -> None:
-    """Wait until exactly these machines are alive and each reports that it is healthy."""
-    for machine in machines:
-        machine.until(f"test $(p2pfs-cli peers | grep -c ' alive ') = {len(machines)} && p2pfs-cli status")
 
 
 def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:

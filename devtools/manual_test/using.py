@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 
-from devtools.manual_test.machines import Machine
+from devtools.manual_test.machines import Machine, settle
 from devtools.manual_test.pages import Pages
 
 FILES = """mkdir -p photos/2024 src diary
@@ -149,6 +149,26 @@ def buckets(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
     a.alice(page("systemctl --user enable --now photos") + "; cp db.dump photos/")
     a.until("p2pfs-cli cat s3://photos/db.dump | cmp - ~alice/db.dump")
     _mounts(page, a)
+
+
+def one_address(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None:
+    """S3: put HAProxy in front of the nodes, and read through it while one of them is stopped."""
+    def listen_on(address: str) -> None:
+        for machine in (a, b, c):
+            machine.configure("s3", "listen", address)
+            machine.root(page("systemctl reload p2pfs-node"))
+
+    listen_on("0.0.0.0:4881")
+    d.root(page("apt install haproxy"))
+    d.root(f"printf %s {shlex.quote(page('listen p2pfs'))} >> /etc/haproxy/haproxy.cfg")
+    d.root(page("systemctl reload haproxy"))
+    b.root(page("systemctl stop p2pfs-node"))
+    read = f"aws --no-verify-ssl --endpoint-url=https://{d.ip}:4890 s3 cp s3://photos/db.dump - | cmp - db.dump"
+    a.alice(f"for _ in 1 2 3; do {read}; done")
+    b.root(page("systemctl start p2pfs-node"))
+    d.root("systemctl disable --now haproxy")
+    settle(a, b, c)
+    listen_on("127.0.0.1:4881")
 
 
 def _mounts(page: Pages, a: Machine) -> None:

@@ -11,8 +11,7 @@ from devtools.sim.safeguards import Safeguard
 VARIABLE = "WITHOUT_SYNC"
 SYNCS = {
     "block": Safeguard("a block's file", "disks.blocks.blockfile", {"os.fdatasync(self._fd)": "pass"}, "plain"),
-    "group": Safeguard("a group commit", "disks.blocks.group_commit", {"os.fsync(fd)": "pass"}, "disks"),
-    "pack": Safeguard("a pack", "disks.packs.pack_folder", {f"done)\n{' ' * 16}os.fdatasync(fd)": "done)"}, "disks"),
+    "pack": Safeguard("a pack", "disks.packs.pack_folder", {"os.fdatasync(fd)": "pass"}, "disks"),
     "ledger": Safeguard("the ledger", "ledger.storage.writer", {"'FULL' if": "'NORMAL' if"}, "plain"),
     "catalog": Safeguard("the catalog", "catalog.schema", {"= FULL": "= NORMAL"}, "plain"),
     "tail": Safeguard("the metadata's tail", "metadata_copy.tail", {"os.fdatasync(fd)": "pass"}, "disks"),

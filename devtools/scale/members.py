@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from devtools.scale.measure import MIB, ScaleRow, Span
-from p2pfs.cluster.swim.member import gossip_to_wire
+from p2pfs.cluster.verbs import Table
 from p2pfs.formats.placement import SHARDS, Candidate, Placement
-from p2pfs.protocol import wire
 from tests.sim.swim_world import Reply, SwimNode, SwimWorld
 
 QUIET_S = 31.0
@@ -46,7 +45,7 @@ def gossip(members: int) -> Iterator[ScaleRow]:
     me = nodes[0].membership.me._replace(
         id="i" * 52, version="0.1.0", used_bytes=10**12, free_bytes=10**12, incarnation=1_790_000_000_000
     )
-    row_bytes = len(wire.dump_json(gossip_to_wire(me, [me, me]))) - len(wire.dump_json(gossip_to_wire(me, [me])))
+    row_bytes = len(Table(me, [me, me]).to_body()) - len(Table(me, [me]).to_body())
     a_member_second = members * QUIET_S
     # A request is as long as its response, since both sides send their broadcasts or their table.
     yield ScaleRow("membership: messages a member", members, 2 * world.requests / a_member_second, "1/s")

@@ -13,7 +13,7 @@ from devtools.scale.measure import MIB, ScaleRow, requests
 from p2pfs import Client
 
 FILE_BYTES = 128 * MIB
-VERBS = ("HAVE", "PUT", "PUTS", "GET", "GETS", "TAKE", "TAKES", "PIN")
+VERBS = ("HAVE", "PUTBLOCKS", "GETBLOCKS", "PIN")
 
 
 def per_block(folder: Path, nodes: int) -> Iterator[ScaleRow]:

@@ -14,7 +14,8 @@ from devtools.scale.measure import MIB, ScaleRow, Span, seconds_of
 from devtools.scale.prefill import ROOTS, fill_pins, make_pins
 from p2pfs import Client
 from p2pfs.catalog.catalog import Catalog
-from p2pfs.catalog.pins import PARTITIONS, Pin, split_digests
+from p2pfs.catalog.pins import PARTITIONS, Pin
+from p2pfs.catalog.verbs import RecordDigests
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.protocol import wire
@@ -80,7 +81,7 @@ def _comparison(db: Catalog, pins: int, differences: int) -> ScaleRow:
             # what the peer would read from its own catalog
             theirs = set(list(ours)[max(1, differences // PARTITIONS):])
             body = b"".join(theirs)
-            records, _ = db.differences(number, split_digests(body))
+            records, _ = db.differences(number, RecordDigests.from_body(body))
             response = wire.dump_json([record.to_wire() for record in records])
             size += len(body) + len(response)
             for row in wire.parse_json(response, list):

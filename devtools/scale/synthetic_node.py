@@ -28,7 +28,6 @@ def main() -> int:
     from p2pfs.repair.audit import audit
     from p2pfs.repair.mark import live_set
     from p2pfs.repair.scrub import scrub
-    from p2pfs.setup import command
 
     with open(os.environ[COUNTERS_VARIABLE], "r+b") as file:
         counters = memoryview(mmap.mmap(file.fileno(), 0)).cast("Q")
@@ -56,7 +55,7 @@ def main() -> int:
     ]
     for patch in patches:
         setattr(*patch)
-    return command.main(sys.argv[1:], daemon.USAGE, daemon.main)
+    return daemon.main(sys.argv[1:])
 
 
 if __name__ == "__main__":

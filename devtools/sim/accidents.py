@@ -22,7 +22,7 @@ from devtools.sim.runner import fail
 from devtools.sim.themes import Layout, choose
 from devtools.sim.workload import BUCKET, LEAF_BYTES, QUORUM, Item, Unanswered
 from p2pfs import errors
-from p2pfs.client.reports import Status
+from p2pfs.admin.status_verbs import Status
 
 log = logging.getLogger("sim")
 

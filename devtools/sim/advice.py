@@ -17,7 +17,7 @@ from devtools.sim.loop import LOOP
 from devtools.sim.machines import MIB, Machine
 from devtools.sim.runner import fail
 from p2pfs import errors
-from p2pfs.client.reports import Advice, Status
+from p2pfs.admin.status_verbs import Remedy, Status
 from p2pfs.disks.set.registry import read_marker
 
 log = logging.getLogger("sim")
@@ -42,18 +42,18 @@ _SENTENCES = (
 """A pattern, the action that it asks for, and its condition. A group in the pattern is a command."""
 
 
-def _read_sentence(text: str, node: str = "") -> Iterator[Advice]:
+def _read_sentence(text: str, node: str = "") -> Iterator[Remedy]:
     """Yield the advice in a text that has none for programs."""
     node = node or next(iter(re.findall(r"\bnode-[a-z]\b(?!/)", text)), "")
     subject = next(iter(re.findall(r"/\S+/bay\d+/\w+", text)), "")
     for pattern, action, only_if in _SENTENCES:
         if match := re.search(pattern, text):
-            yield Advice(text, action, node, subject, shlex.split(match[1]) if match.groups() else [], only_if)
+            yield Remedy(text, action, node, subject, shlex.split(match[1]) if match.groups() else [], only_if)
     if text.startswith("dead: "):
-        yield Advice(text, "run", "", "", ["p2pfs-cli", "forget", node], "gone")
+        yield Remedy(text, "run", "", "", ["p2pfs-cli", "forget", node], "gone")
 
 
-def advice_of_status(status: Status) -> Iterator[Advice]:
+def advice_of_status(status: Status) -> Iterator[Remedy]:
     """Yield the advice for each reason, the best first."""
     for reason in dict.fromkeys([*status.reasons, *(it.reason for it in status.advice)]):
         yield from (own := [it for it in status.advice if it.reason == reason])
@@ -61,7 +61,7 @@ def advice_of_status(status: Status) -> Iterator[Advice]:
             yield from _read_sentence(reason)
 
 
-def advice_of_doctor(machine: Machine) -> Iterator[Advice]:
+def advice_of_doctor(machine: Machine) -> Iterator[Remedy]:
     """Yield the advice of each finding."""
     for finding in machine.cli("--json", "doctor", code=None).json["findings"]:
         if not finding["what"].startswith("stored data is"):
@@ -101,7 +101,7 @@ class Operator:
                 break
         return fail("starts", f"{machine} does not start: {refusal}")
 
-    def follow(self, advice: Iterable[Advice], is_patient: bool = True) -> None:
+    def follow(self, advice: Iterable[Remedy], is_patient: bool = True) -> None:
         """Apply the first remedy that is possible and due.
 
         Remedies that give up data come last. The operator has stayed within the promises, so they must lose nothing.
@@ -123,12 +123,12 @@ class Operator:
             self._cluster.promises.check("advice", f"the operator has followed {one}")
             return
 
-    def _is_gone(self, advice: Advice) -> bool:
+    def _is_gone(self, advice: Remedy) -> bool:
         """Return whether no node is merely down, and the disk that a command names by its id exists nowhere."""
         markers = (read_marker(str(it.path)) for it in self._cluster.drives)
         return all(it.is_running for it in self._cluster) and not any(it.disk in advice.command for it in markers if it)
 
-    def _remedy(self, advice: Advice) -> Callable[[], object] | None:
+    def _remedy(self, advice: Remedy) -> Callable[[], object] | None:
         """Return what carries out the advice, or None if that is impossible or its condition does not hold."""
         cluster, bay = self._cluster, Path(advice.subject)
         named = next((it for it in cluster if it.name == advice.node), None)
@@ -203,6 +203,6 @@ class Operator:
             self._add_disk(machine)
 
 
-def _topic(advice: Advice) -> str:
+def _topic(advice: Remedy) -> str:
     """Return the reason without the figures that change while it stands."""
     return re.sub(r"(?<![\w/-])[\d.,]+( ?([KM]iB|m?s|min|h|d)\b)?", "", advice.reason)

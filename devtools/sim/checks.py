@@ -8,13 +8,14 @@ from devtools.harness.key_clients import BUCKETS
 from devtools.sim import workload
 from devtools.sim.census import Losses, short
 from devtools.sim.cluster import DAY_S, HOUR_S, Cluster, pass_time, until
+from devtools.sim.drives import Drive
 from devtools.sim.faults import SKEWS_S
 from devtools.sim.machines import Machine
 from devtools.sim.runner import fail
 from devtools.sim.themes import Layout
 from devtools.sim.workload import BUCKET, Unanswered, Workload
 from p2pfs import errors
-from p2pfs.client.reports import Status
+from p2pfs.admin.status_verbs import Status
 from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.redundancy import Coding
 
@@ -41,12 +42,31 @@ class Checks:
         machine = self._rng.choice(self._cluster.machines)
         self.note_status(machine.ask("status"), is_at_rest=True)
         self._promises.check("healthy", "the cluster is at rest")
+        self._check_service(machine)
+
+    def _check_service(self, machine: Machine) -> None:
         try:
             for item in (it for versions in self._workload.items.values() for it in versions):
                 workload.read(machine, item)
             self._workload.store(machine, self._rng.randbytes(workload.LEAF_BYTES + 100_000))
         except (errors.P2pfsError, Unanswered) as error:
             fail("healthy", f"{machine} is healthy, but: {error!r}")
+
+    def check_night(self) -> None:
+        """Without the part-time machines, the others are healthy, serve everything, and free their garbage."""
+        cluster, absent = self._cluster, self._cluster.part_time
+        servers = [it for it in cluster if it not in absent]
+        for machine in absent:
+            machine.stop()
+        until(lambda: all(len(it.engine.cluster.away) == len(absent) for it in servers), "they count as away")
+        until(lambda: all(it.ask("status").verdict == "healthy" for it in servers), "the night is healthy")
+        self._check_service(machine := self._rng.choice(servers))
+        if name := next((it for it in self._workload.items if not it.startswith("s3://")), None):
+            self._workload.remove(machine, name)
+        self._check_collected([drive for it in servers for drive in it.drives])
+        for machine in absent:
+            machine.start()
+        cluster.settle()
 
     def check_names(self) -> None:
         """Each key's history is linearizable, and no name has vanished or come back."""
@@ -79,21 +99,23 @@ class Checks:
 
     def check_garbage(self) -> None:
         """After `gc_grace`, only referenced blocks are left, and nothing moves any more."""
-        self._abort_uploads()
-        for seconds in (DAY_S + HOUR_S, *[max(SKEWS_S)] * 5):
-            pass_time(seconds)
-            needed = self._referenced()
-            garbage = [f"{short(it)} on {on.name}" for on in self._cluster.drives for it in on.blocks.keys() - needed]
-            if not garbage:
-                break
-        else:
-            fail("collected", ", ".join(garbage))
+        self._check_collected(self._cluster.drives)
         for _ in range(4):
             changes = self._promises.changes
             pass_time(HOUR_S)
             if changes == self._promises.changes:
                 return
         fail("ends", "blocks keep moving")
+
+    def _check_collected(self, drives: list[Drive]) -> None:
+        self._abort_uploads()
+        for seconds in (DAY_S + HOUR_S, *[max(SKEWS_S)] * 5):
+            pass_time(seconds)
+            needed = self._referenced()
+            garbage = [f"{short(it)} on {on.name}" for on in drives for it in on.blocks.keys() - needed]
+            if not garbage:
+                return
+        fail("collected", ", ".join(garbage))
 
     def _abort_uploads(self) -> None:
         machine = self._cluster[0]

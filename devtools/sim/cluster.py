@@ -22,7 +22,8 @@ from devtools.sim.network import NETWORK
 from devtools.sim.promises import Promises
 from devtools.sim.runner import fail
 from p2pfs import errors
-from p2pfs.client.reports import Status
+from p2pfs.admin.status_verbs import Status
+from p2pfs.ledger.raft.voter_selection import target_voter_count
 
 log = logging.getLogger("sim")
 
@@ -88,12 +89,17 @@ class Cluster:
         """The machines whose node is ready, though it may be paused."""
         return [it for it in self.machines if it.is_running and it.process.is_ready]
 
+    @property
+    def part_time(self) -> list[Machine]:
+        """The machines that are not always on."""
+        return [it for it in self.machines if it.options.get("node.always_on") == "no"]
+
     def _has_one_disk(self) -> bool:
         if not self._has_met:  # a machine that crashed before any had met it leaves the first one single
-            self._has_met = any(len(it.services.cluster.membership.snapshot()) > 1 for it in self.running)
+            self._has_met = any(len(it.engine.cluster.membership.snapshot()) > 1 for it in self.running)
         if (len(self.machines) > 1 and self._has_met) or not self.machines or self[0] not in self.running:
             return False
-        return sum(it.is_writable and not it.queue.stalled_s for it in self[0].services.disk_manager.disks.disks) < 2
+        return sum(it.is_writable and not it.queue.stalled_s for it in self[0].engine.disk_manager.disks.disks) < 2
 
     # --- hardware ------------------------------------------------------------------------------------
 
@@ -158,8 +164,9 @@ class Cluster:
         self.await_voters()
 
     def await_voters(self) -> None:
-        """Wait until the buckets survive a machine, if they can."""
-        count = 3 if len(self.machines) >= 3 else 1
+        """Wait until the buckets survive as many machines as they can."""
+        always_on = sum(it.options.get("node.always_on") != "no" for it in self.machines)
+        count = target_voter_count(always_on) if always_on >= 3 else 1
         until(lambda: len(self[0].ask("status").ledger.voters) >= count, "the ledger has its voters", 300)
 
     def unsettled(self) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import collections
 import errno
 import fcntl
 import os
@@ -18,6 +19,7 @@ from devtools.harness.block_copies import BlockCopy, block_copies, records
 from devtools.sim import threads
 from devtools.sim.delays import DELAYS
 from devtools.sim.loop import LOOP
+from p2pfs.base import linux
 from p2pfs.disks import layout
 from p2pfs.formats.ipld.multihash import Multihash
 
@@ -29,7 +31,7 @@ REAL_TIMES_NS = 1_767_225_600 * 10**9
 _HOLDS_BLOCKS = re.compile(r"(.*)/(blocks/.../[0-9a-f]{64,}(?:\.blake3|\.sha2-512)?|packs/[0-9a-f]{12}\.pack)")
 
 _stat, _rename, _unlink, _listdir = os.stat, os.rename, os.unlink, os.listdir
-_pwrite, _truncate = os.pwrite, os.truncate
+_pwrite, _truncate, _punch_hole = os.pwrite, os.truncate, linux.punch_hole
 
 
 class Drive:
@@ -43,6 +45,7 @@ class Drive:
         """The sizes of its blocks, in whole pages."""
         self.file_bytes: dict[str, int] = {}
         """What each block file and pack takes, by its path on the drive."""
+        self.holes: dict[str, set[range]] = collections.defaultdict(set)
         self._copies: dict[Multihash, set[BlockCopy]] = {}
         self._in_file: dict[str, set[BlockCopy]] = {}
         self.ballast_bytes = 0
@@ -56,9 +59,13 @@ class Drive:
         """What `df` would show."""
         return max(0, self.size_bytes - self.ballast_bytes - sum(self.file_bytes.values()))
 
+    def note_size(self, name: str, size: int) -> None:
+        """Record the length of a block file or a pack."""
+        self.file_bytes[name] = _in_pages(size) - sum(len(it) for it in self.holes.get(name, ()) if it.stop <= size)
+
     def note_file(self, name: str, size: int, copies: Iterable[BlockCopy], is_appended: bool = False) -> None:
         """Record what a block file or a pack holds now, and tell the observers."""
-        self.file_bytes[name] = _in_pages(size)
+        self.note_size(name, size)
         held, new = self._in_file.setdefault(name, set()), {it._replace(path=Path(name)) for it in copies}
         for copy in sorted(new if is_appended else held ^ new):
             if (block := layout.parse_name(copy.name)) is None:
@@ -85,8 +92,6 @@ class Drive:
         """Unmount it, which leaves an empty directory, and mount it elsewhere."""
         del DRIVES.by_path[str(self.path)]
         path.parent.mkdir(parents=True, exist_ok=True)
-        for folder in path.glob("incoming"):  # a write during the unmount leaves it, and a real mount would hide it
-            folder.rmdir()
         _rename(self.path, path)
         self.path.mkdir()
         self.path, DRIVES.by_path[str(path)] = path, self
@@ -224,11 +229,22 @@ class Drives:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         count = _pwrite(fd, data, offset)
         os.utime(fd, ns=(self.now_ns(),) * 2)
-        if offset == size:
+        if offset >= size:
             drive.note_file(name, offset + count, records(Path(path), data, offset), is_appended=True)
         else:
             self._note_change(path)
         return count
+
+    def pwritev(self, fd: int, vectors: Iterable[memoryview], offset: int) -> int:
+        """`os.pwritev`."""
+        return self.pwrite(fd, b"".join(vectors), offset)
+
+    def punch_hole(self, fd: int, offset: int, length: int) -> None:
+        """`linux.punch_hole`."""
+        _punch_hole(fd, offset, length)
+        if found := self._find_file(os.readlink(f"/proc/self/fd/{fd}")):
+            found[0].holes[found[1]].add(range(offset, offset + length))
+            found[0].note_size(found[1], os.fstat(fd).st_size)
 
     def truncate(self, path: Any, size: int) -> None:
         """`os.truncate`."""

@@ -37,25 +37,25 @@ from devtools.sim.delays import DELAYS
 from devtools.sim.drives import DRIVES
 from devtools.sim.loop import LOOP, Process
 from p2pfs import daemon, green
-from p2pfs.base import logs
-from p2pfs.buckets.turns import Turns
+from p2pfs.admin import diagnostics, foreign_disks
+from p2pfs.base import linux, logs, syncfs
+from p2pfs.buckets.fair_commits import Turns
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cluster import cluster_clock
 from p2pfs.config import machine
+from p2pfs.disk_health.reports import HardwareWatch
 from p2pfs.disks import age_clock, datadir
-from p2pfs.disks.blocks import direct_io, group_commit
+from p2pfs.disks.blocks import direct_io
+from p2pfs.disks.packs import page_ranges
 from p2pfs.disks.set.disk_identity import Directory
 from p2pfs.formats.ipld.multihash import Buffer, Multihash, multihash
 from p2pfs.gateway.buckets import backend
-from p2pfs.gateway.common import block_loader, siblings
+from p2pfs.gateway.common import block_loader, sibling_processes
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http import streaming
-from p2pfs.gateway.http import threads as gateway_threads
+from p2pfs.gateway.http import threads_and_buffers as gateway_threads
 from p2pfs.net import bulk_tls, certificates, listen, socket_sink, timeouts, tls
-from p2pfs.node.handlers.admin import disks, status
-from p2pfs.node.handlers.pins import edit_pins
-from p2pfs.node.status import diagnostics
-from p2pfs.repair.disks.reports import HardwareWatch
+from p2pfs.pins import edit_pins
 
 EPOCH_S = 1_704_067_200
 """The start of 2024, which is the wall clock at the monotonic time 0."""
@@ -68,14 +68,11 @@ MODULE_STATE: list[tuple[dict[str, Any], str, Callable[[], object]]] = [
     (vars(age_clock), "_latest_boot_ns", lambda: None),
     (vars(green), "_workers", set),
     (vars(datadir), "_upgrade_lock", threads.Lock),
-    (vars(status), "_gather_lock", green.Semaphore),
-    (vars(disks), "_running", green.Semaphore),
+    (vars(foreign_disks), "_running", green.Semaphore),
     (vars(edit_pins), "_locks", weakref.WeakValueDictionary),
-    (vars(diagnostics), "_cache_lock", green.Semaphore),
-    (vars(diagnostics), "_cache", lambda: (-math.inf, {})),
     (vars(diagnostics), "_disk_probes", lambda: green.Group("facts-disk")),
     (vars(backend), "_TURNS", lambda: Turns(time.monotonic, green.sleep, green.Event, random.random)),
-    (vars(siblings.SIBLINGS), "_stamp", lambda: bytearray(siblings.STAMP_BYTES)),
+    (vars(sibling_processes.SIBLINGS), "_stamp", lambda: bytearray(sibling_processes.STAMP_BYTES)),
     (vars(block_loader), "_cache", lambda: TtlCache(block_loader.CACHE_BYTES)),
     (vars(streaming), "_generating", lambda: green.Semaphore(streaming.MAX_GENERATING)),
     (vars(gateway_threads), "_pool", lambda: functools.cache(lambda name: threads.NativePool(name, 4))),
@@ -225,15 +222,17 @@ def _replace_network() -> None:
 
 def _replace_disks() -> None:
     os.stat, os.listdir, os.rename, os.unlink = DRIVES.stat, DRIVES.listdir, DRIVES.rename, DRIVES.unlink
-    os.pwrite, os.truncate = DRIVES.pwrite, DRIVES.truncate
+    os.pwrite, os.pwritev, os.truncate = DRIVES.pwrite, DRIVES.pwritev, DRIVES.truncate  # type: ignore[assignment]
+    linux.punch_hole, linux.preallocate = DRIVES.punch_hole, lambda fd, offset, length: None
+    page_ranges._bypass_cache = lambda fd: None
     os.statvfs = os.fstatvfs = DRIVES.statvfs
     os.fsync = os.fdatasync = DRIVES.sync
-    replace_everywhere(datadir.sync_file_system_of, DRIVES.sync)
+    replace_everywhere(syncfs.sync_file_system_of, DRIVES.sync)
     Directory.device = lambda self: DRIVES.device(self._fd)
     HardwareWatch._refresh = lambda self: None  # the drives of the real machine must not show
     # Whatever holds the directories, the node sees XFS.
-    datadir._full_sync_type = lambda path: "xfs"
-    group_commit.has_journal = group_commit.is_supported = lambda path: True
+    replace_everywhere(syncfs.full_sync_type, lambda path: "xfs")
+    syncfs.is_supported = lambda path: True
     direct_io._is_eligible = lambda view: False
     direct_io.new_buffer = _small_pages(direct_io.new_buffer)
 

@@ -105,21 +105,67 @@ class Faults:
         """Like `_partition`, for one machine, and until it takes all others for dead."""
         with self._taking(machine, "isolation"), self._cluster.partition([machine]):
             end = LOOP.time + ISOLATION_S  # a machine that joins, or the end of another partition, may connect it
-            until(lambda: not machine.services.cluster.live_peers() or LOOP.time > end, f"{machine} is alone")
+            until(lambda: not machine.engine.cluster.live_peers() or LOOP.time > end, f"{machine} is alone")
             gevent.sleep(3)
             self._linger()
 
     def _miss_pin(self, machine: Machine) -> None:
-        """Cut two other machines off for a day, between the blocks of a store and its pin, and have them collect."""
-        side = self._rng.sample([it for it in self._cluster if it is not machine], 2)
+        """Cut other machines off for a day, between the blocks of a store and its pin, and have them collect."""
+        others = [it for it in self._cluster if it is not machine]
+        side = self._rng.sample(others, self._rng.choice([2, len(others) - 1]))
         with self._taking(machine, f"a pin that misses {side}"), contextlib.ExitStack() as stack:
-            with Gate(machine.services.replicated_catalog, "publish") as publishing:
+            with Gate(machine.engine.catalog, "publish") as publishing:
                 publishing.is_reached_within(10)
                 stack.enter_context(self._cluster.partition(side))
             gevent.sleep(5)
             self._wait_a_day(machine)
             for it in side:
                 it.ask("gc")
+        # A failed store may have left a pin without blocks. The promises see to it that no other pin is lost.
+        gevent.sleep(40)
+        for pin in machine.ask("status").lost_pins:
+            machine.ask("remove", pin.name)
+
+    @contextlib.contextmanager
+    def _switched_off(self, machine: Machine) -> Iterator[None]:
+        with self._taking(machine, how := self._rng.choice(["stop", "crash", "sleep"])):
+            if how == "sleep":
+                with machine.process.suspended():
+                    yield
+            else:
+                getattr(machine, how)()
+                yield
+                machine.start()
+
+    def _free_part_time(self) -> list[Machine]:
+        return [it for it in self._cluster.running if it in self._cluster.part_time and it not in self._taken]
+
+    def _night(self, machine: Machine) -> None:
+        with contextlib.ExitStack() as stack:
+            for it in self._cluster.part_time:
+                if it in self._free_part_time():
+                    stack.enter_context(self._switched_off(it))
+            gevent.sleep(4)
+            pass_time(self._rng.choice([14, 14, 62]) * HOUR_S)
+        gevent.sleep(3)
+        pass_time(10 * HOUR_S)
+
+    def _holiday(self, machine: Machine) -> None:
+        for it in self._free_part_time()[:1]:
+            with self._switched_off(it):
+                for _ in range(2):
+                    gevent.sleep(6)
+                    pass_time(self._rng.choice([3, 10, 40]) * DAY_S)
+
+    def _give_up(self, machine: Machine) -> None:
+        """A part-time machine is gone for good, and is forgotten after weeks."""
+        for it in self._free_part_time()[-1:]:
+            if self._promises.allow(Losses(0, 1)):
+                with self._taking(it, "loss"):
+                    self._destroy(it)
+                    gevent.sleep(6)
+                    pass_time(20 * DAY_S)
+                    self._forget(it)
 
     def _wrong_clock(self, machine: Machine) -> None:
         if not machine.host.skew_s:
@@ -143,7 +189,7 @@ class Faults:
         """Have all nodes advance their horizons for a while, as they do when space is short. That is always safe."""
         for _ in range(5):
             for it in self._cluster.running:
-                it.process.spawn(it.services.audit.horizon.request)
+                it.process.spawn(it.engine.audit.horizon.request)
             gevent.sleep(1)
 
     def _pull_disk(self, machine: Machine) -> None:
@@ -180,9 +226,9 @@ class Faults:
     def _join_amid_scrub(self, machine: Machine) -> None:
         """A new machine stalls at once. This one notices it late, and meanwhile looks at all its blocks."""
         self._hurry(machine)
-        with Gate(machine.services.disk_manager._needs, "refresh"):
+        with Gate(machine.engine.disk_manager.needs, "refresh"):
             self._join(machine)
-            until(machine.services.cluster.live_peers, "they have met")
+            until(machine.engine.cluster.live_peers, "they have met")
             with self._taking(new := self._cluster.machines[-1], "pause"):
                 new.pause()
                 machine.ask("scrub")
@@ -208,12 +254,19 @@ class Faults:
         if not self._can_leave(machine) or cluster.unsettled() or self._taken or not self._promises.allow(Losses(0, 1)):
             return
         with self._taking(machine, "loss"):
-            machine.crash()
-            cluster.remove_machine(machine)
-            self._promises.count_loss(is_machine=True)
-            self._promises.limit_nodes(self._layout.nodes_survived(len(cluster.machines)))
+            self._destroy(machine)
             self._linger()
-            until(lambda: any(_forgets(it, machine) for it in cluster.running), f"{machine} is forgotten", PATIENCE_S)
+            self._forget(machine)
+
+    def _destroy(self, machine: Machine) -> None:
+        machine.crash()
+        self._cluster.remove_machine(machine)
+        self._promises.count_loss(is_machine=True)
+        self._promises.limit_nodes(self._layout.nodes_survived(len(self._cluster.machines)))
+
+    def _forget(self, machine: Machine) -> None:
+        cluster = self._cluster
+        until(lambda: any(_forgets(it, machine) for it in cluster.running), f"{machine} is forgotten", PATIENCE_S)
 
     # --- changes of disks ----------------------------------------------------------------------------
 
@@ -249,7 +302,7 @@ class Faults:
         with self._taking(machine, "disk forget"):
             # The reload for the previous change still has this path, and would adopt its empty mount point.
             until(lambda: _has_reloaded(machine, bay), "the reload", PATIENCE_S)
-            if is_replaced or bay in machine.services.config.storage.disks:  # a start forgets a drained disk
+            if is_replaced or bay in machine.process.node.config.storage.disks:  # a start forgets a drained disk
                 until(lambda: _forgets_disk(machine, bay), f"{bay} is forgotten")
             if is_replaced:
                 self._cluster.add_drive(machine, self._layout.size_bytes)
@@ -257,8 +310,8 @@ class Faults:
 
 
 def _has_reloaded(machine: Machine, emptied: Path) -> bool:
-    services = machine.services
-    return {*services.config.storage.disks} - {emptied} == {*machine.bays} and not services.reloading.locked()
+    node = machine.process.node
+    return {*node.config.storage.disks} - {emptied} == {*machine.bays} and not node.reloading.locked()
 
 
 def _forgets(member: Machine, lost: Machine) -> bool:

@@ -90,13 +90,14 @@ def start_cluster(folder: Path, size: int, quorum: int) -> Cluster:
 
 def await_members(cluster: Cluster) -> None:
     """Wait until every node takes all others for alive."""
-    until(lambda: all(len(it.services.cluster.live_peers()) == len(cluster.machines) - 1 for it in cluster),
+    until(lambda: all(len(it.engine.cluster.live_peers()) == len(cluster.machines) - 1 for it in cluster),
           "the nodes have met", HOUR_S)
 
 
 def compare_all(machine: Machine) -> dict[str, str]:
-    """Let a node compare its catalog with all others, and return the failures."""
-    return machine.call(lambda: machine.services.anti_entropy.sync_all())
+    """Let a node compare its catalog with all others, and return the failures by name."""
+    failures = machine.call(lambda: machine.engine.anti_entropy.sync_all())
+    return {machine.engine.cluster.name_of(id): reason for id, reason in failures.items()}
 
 
 def converge(cluster: Cluster) -> None:
@@ -110,7 +111,7 @@ def forget(side: list[Machine]) -> None:
     names = {it.name for it in side}
     for machine in side:
         def others(machine: Machine = machine) -> list[str]:
-            return [it.id for it in machine.services.cluster.members() if it.name not in names]
+            return [it.id for it in machine.engine.cluster.members() if it.name not in names]
 
         def has_forgotten(machine: Machine = machine) -> bool:
             for id in others():
@@ -194,9 +195,9 @@ class History:
             wait()
 
     def _request(self, machine: Machine, request: Request, send: Callable[[], Iterable[Key]]) -> None:
-        services = machine.services
+        engine = machine.engine
         self._requests.append(request)
-        quorum, peers = services.cluster.quorum(self._quorum), len(services.cluster.live_peers())
+        quorum, peers = engine.cluster.quorum(self._quorum), len(engine.cluster.live_peers())
         try:
             request.acknowledged = set(send())
         except errors.DeadlinePassed:
@@ -206,9 +207,9 @@ class History:
         except TEMPORARY as error:
             log.info("--- %s: %s fails: %s", machine, request.kind, error)
         log.info("--- %s: %s has ended with %s", machine, request.kind, request.acknowledged)
-        self._stamped_s = max(self._stamped_s, (hlc.ms_of(services.replicated_catalog._clock.last) + 1) / 1000)
+        self._stamped_s = max(self._stamped_s, (hlc.ms_of(engine.catalog._clock.last) + 1) / 1000)
         request.end_s, request.stamped_s = true_time_s(), self._stamped_s
-        request.quorum = min(quorum, services.cluster.quorum(self._quorum))
+        request.quorum = min(quorum, engine.cluster.quorum(self._quorum))
         request.has_heard_all = peers == len(self._cluster.machines) - 1 and self._faulty_until_s < request.begin_s
 
     def _store(self, machine: Machine, keys: list[Key]) -> None:
@@ -269,7 +270,7 @@ class History:
 
     def _restart(self, machine: Machine, how: str = "") -> None:
         """`how` may name what the node loses. With `damage`, it finds its database corrupt and keeps running."""
-        how, catalog = how or self._rng.choice(self._restarts), machine.services.replicated_catalog.catalog
+        how, catalog = how or self._rng.choice(self._restarts), machine.engine.catalog.catalog
         log.info("--- %s: %s", machine, how)
         if how == "both" or (how in ("catalog", "damage") and not (catalog._journal and catalog._journal.is_current)):
             self._may_resurrect = True
@@ -292,7 +293,7 @@ class History:
 
     def _compare(self, machine: Machine) -> None:
         other = self._rng.choice([it for it in self._cluster if it is not machine])
-        machine.process.spawn(machine.services.anti_entropy.sync_soon, other.services.cluster.id)
+        machine.process.spawn(machine.engine.anti_entropy.sync_soon, other.engine.cluster.id)
         gevent.sleep(0.1)
 
     def _set_clock(self, *machines: Machine) -> None:
@@ -307,10 +308,10 @@ class History:
 
     def _drain(self, machine: Machine) -> None:
         with contextlib.suppress(*TEMPORARY):
-            machine.ask("drain", cancel=machine.services.cluster.is_draining)
+            machine.ask("drain", cancel=machine.engine.cluster.is_draining)
 
     def _fill(self, machine: Machine) -> None:
-        catalog = machine.services.replicated_catalog.catalog
+        catalog = machine.engine.catalog.catalog
         catalog.max_records = sum(catalog.counts())
 
     def _end_faults(self) -> None:
@@ -326,7 +327,7 @@ class History:
     def _check(self) -> None:
         cluster = self._cluster
         converge(cluster)
-        until(lambda: all(it.services.clock.confirmed_ms() for it in cluster), "the time is confirmed")
+        until(lambda: all(it.engine.clock.confirmed_ms() for it in cluster), "the time is confirmed")
         converge(cluster)
         begin_s = true_time_s()
         gevent.sleep(2)  # for expiry

@@ -22,14 +22,15 @@ from p2pfs import Client, cli, daemon, errors, green
 from p2pfs.base.systemd import Notifier
 from p2pfs.config import Config, load
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.siblings import SIBLINGS, STAMP_BYTES
+from p2pfs.gateway.common.sibling_processes import SIBLINGS, STAMP_BYTES
 from p2pfs.gateway.http.server import HttpServer
-from p2pfs.gateway.http.threads import BODY_THREADS
+from p2pfs.gateway.http.threads_and_buffers import BODY_THREADS
 from p2pfs.gateway.router import Router
 from p2pfs.gateway.s3.application import S3Application
-from p2pfs.node import gateway_child, gateway_process
+from p2pfs.node import gateway_child, gateway_supervisor
+from p2pfs.node.engine import Engine
 from p2pfs.node.node import Node
-from p2pfs.node.services import Services
+from p2pfs.node.subjects import Subjects
 
 MIB = 1 << 20
 LARGE = 1 << 36
@@ -55,8 +56,9 @@ class NodeProcess(Process):
 
     def _main(self, read_config: Callable[[], Config]) -> None:
         try:
-            self.node = Node(config := read_config())
-            daemon.Daemon(self.node, config, read_config, Notifier({}), self._on_ready).run()
+            self.node = Node(config := read_config(), request_reload=lambda: running.reload())
+            running = daemon.Daemon(self.node, config, read_config, Notifier({}), self._on_ready)
+            running.run()
         except errors.P2pfsError as error:
             self.error = error
         self.kill()
@@ -128,7 +130,7 @@ def install() -> None:
         gevent.sleep()
 
     green.on_signal = lambda number, handler: LOOP.process.handlers.__setitem__(number, handler)
-    gateway_process.GatewayChild = Gateway
+    gateway_supervisor.GatewayChild = Gateway
     gateway_child.outdate_caches = lambda: LOOP.process.stamp.__setitem__(slice(None), os.urandom(STAMP_BYTES))
     os._exit = exit_process
 
@@ -186,12 +188,17 @@ class Machine:
     @property
     def has_left(self) -> bool:
         """Whether its node has left the cluster when it stopped."""
-        return self.services.cluster.membership.me.state == "left"
+        return self.engine.cluster.membership.me.state == "left"
 
     @property
-    def services(self) -> Services:
-        """The parts of its node. Use `call` for a method that blocks."""
-        return self.process.node.services
+    def engine(self) -> Engine:
+        """The engine of its node. Use `call` for a method that blocks."""
+        return self.process.node.engine
+
+    @property
+    def subjects(self) -> Subjects:
+        """The other parts of its node."""
+        return self.process.node.subjects
 
     def call(self, function: Callable[[], Any]) -> Any:
         """Call a function in the node's process."""

@@ -44,7 +44,7 @@ def _functions(scope: CodeType) -> Iterator[CodeType]:
             yield from [code] if code.co_flags & inspect.CO_OPTIMIZED else _functions(code)
 
 
-_RULE, _REMOVER = "repair.removal", "repair.remover"
+_RULE, _REMOVER = "repair.removal_rule", "repair.remover"
 
 SAFEGUARDS = {
     "horizon-first": Safeguard("the horizon is read before the stripes (fceffe74)", _REMOVER, {
@@ -74,21 +74,31 @@ SAFEGUARDS = {
         "view.stripes.get(proposal.block, ())": "view.stripes.get(proposal.block, ())[:1]",
     }, "stripes"),
     "grace": Safeguard("garbage is older than `gc_grace`", _RULE, {" and token <= cutoff_ns": ""}, "garbage"),
-    "all-catalogs": Safeguard("no garbage goes while a member is away", "repair.sweep", {
+    "all-catalogs": Safeguard("no garbage goes while half of the members are away", "repair.sweep", {
         "gc.blocker() or gc.sync_with_all() or gc.blocker() or unknown_writes": "''",
     }, "absence"),
-    "renewal": Safeguard("a block that is stored again is renewed", "disks.blocks.leases", {
+    "informed": Safeguard("a pin that misses the holders of its blocks is not acknowledged", "pins.inform_holders", {
+        "if not is_covered or is_thought_dead or self.cluster.life != life:": "if False:",
+    }, "absence"),
+    "part-time-replicas": Safeguard("part-time members hold no block's first replica", "formats.placement", {
+        "if 0 < len(self._part_time) < self._owner_count:": "if False:",
+        "if self._has_zones:": "if False:",
+    }, "lab"),
+    "part-time-stripes": Safeguard("nor more of a stripe than its parity", "content.stripes.block_exchange", {
+        "member.zone or member.id": "member.id",
+    }, "lab"),
+    "renewal": Safeguard("a block that is stored again is renewed", "disks.blocks.block_writer", {
         "        blockfile.renew(path)\n": "",
         "max(stamp_ns(), self.renewed_ns(block, info) + 2)": "0",
     }, "garbage"),
     "packed-renewal": Safeguard("so is one in a pack", "disks.packs.records", {
-        "return self.index.renew(block)": "return True",
+        "return self.index.renew(packed)": "return packed",
     }, "garbage"),
-    "drain": Safeguard("a drain waits until the blocks are elsewhere", "node.status.drain", {
-        "services.audit.is_drained and not": "not",
+    "drain": Safeguard("a drain waits until the blocks are elsewhere", "admin.drain", {
+        "self.audit.is_drained and not": "not",
     }, "moves"),
     "quorum": Safeguard("a store waits for its write quorum", "cluster.cluster_view", {
-        "sum(not member.drains for member in self.members())))": "1 + len(self.live_peers())))",
+        "quorum = self.cap_by_members(replicas)": "quorum = min(replicas, 1 + len(self.live_peers()))",
     }, "members"),
     "read-index": Safeguard("a read of a bucket first catches up with the leader", "ledger.proposer", {
         "        self.sync()\n        self._check_open()": "        self._check_open()",

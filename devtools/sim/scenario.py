@@ -21,7 +21,7 @@ from devtools.sim.workload import Workload
 from p2pfs import errors
 from p2pfs.disks.blocks import disk_store
 from p2pfs.disks.packs import appender, pack_format
-from p2pfs.disks.set import rebalance
+from p2pfs.disks.set import pack_walk
 from p2pfs.repair.audit import checkpoint
 from p2pfs.repair.mark import live_set, walk
 from p2pfs.repair.stripes import stripe_audit
@@ -58,8 +58,9 @@ class Scenario:
             checkpoint.BASELINE_S = stripe_audit.BASELINE_S = random.Random(seed).choice([1, 5, 30])
         packs = random.Random(f"{seed} packs")
         appender.PACK_BYTES = packs.choice([2000, 100_000, appender.PACK_BYTES])
+        appender.MAX_PACK_BYTES = packs.choice([0, 2_000_000])
         pack_format.WINDOW_RECORDS = packs.choice([2, pack_format.WINDOW_RECORDS])
-        rebalance.MIN_MOVES = packs.choice([1, rebalance.MIN_MOVES])
+        pack_walk.MIN_MOVES = packs.choice([1, pack_walk.MIN_MOVES])
         cluster.has_packs, self._upgrade_s = packs.random() < 0.75, packs.uniform(0, 1.5 * self._theme.seconds)
         log.info("=== %s: %s; %s", self._theme.name, layout, " ".join(actions))
 
@@ -72,14 +73,17 @@ class Scenario:
         self._checks.check_names()
         if self._mirror:
             self._checks.check_mirror(self._mirror, MIRROR)
+        if self._layout.part_time:
+            self._checks.check_night()
         if self._theme.is_thorough:
             self._checks.check_garbage()
             self._checks.check_health()
 
     def _install(self) -> None:
         cluster, layout = self._cluster, self._layout
-        for disks in layout.disks:
-            cluster.add_machine(disks, layout.size_bytes)
+        for number, disks in enumerate(layout.disks):
+            is_part_time = number >= len(layout.disks) - layout.part_time
+            cluster.add_machine(disks, layout.size_bytes, node__always_on="no" if is_part_time else "yes")
         cluster.promises.limit_nodes(layout.nodes_survived(len(layout.disks)))
         until(lambda: cluster[0].ask("status").members["alive"] == len(layout.disks), "the nodes have met")
         self._workload.create_buckets()

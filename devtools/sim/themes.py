@@ -22,6 +22,8 @@ class Layout(NamedTuple):
     """Whether the code is the cluster's default."""
     size_bytes: int = LARGE
     """Of each disk."""
+    part_time: int = 0
+    """How many of the machines, the last ones, are not always on."""
 
     @property
     def code(self) -> str:
@@ -39,7 +41,9 @@ class Layout(NamedTuple):
 
     def __str__(self) -> str:
         policy = f"parity {self.code}" if self.has_parity else f"{self.losses + 1} replicas, or {self.code}"
-        return f"machines with {', '.join(map(str, self.disks))} disks of {self.size_bytes // MIB} MiB, {policy}"
+        part_time = f", {self.part_time} of them part-time" * bool(self.part_time)
+        disks = f"{', '.join(map(str, self.disks))} disks of {self.size_bytes // MIB} MiB"
+        return f"machines with {disks}{part_time}, {policy}"
 
 
 class Theme(NamedTuple):
@@ -114,14 +118,21 @@ THEMES = (
            (2, {"isolate": 3, "partition": 2, "crash": 1, "pause": 1})], 8, 1.5),
     Theme("moves", {Layout((0, 0, 0), 2, 1): 2, Layout((0, 0, 0, 0), 2, 1): 1}, {"store": 6, "store_weakly": 1},
           [(1, {"join": 1}), (1, {"drain": 1}), (2, {"hurry": 1})], 3, 1, ((0, 0),), ("repair", "stripe-repair")),
-    Theme("buckets", _THREE, {"race": 20, "put": 1, "put_in_parts": 1, "copy": 1, "delete": 1},
+    Theme("buckets", _THREE | {Layout((0, 0, 0, 0, 0), 3, 2): 2},
+          {"race": 20, "put": 1, "put_in_parts": 1, "copy": 1, "delete": 1},
           [(3, {"partition": 3, "crash": 2, "pause": 2, "wrong_clock": 1})], 5, 0.15),
     Theme("mirror", {Layout((3,), 2, 1): 1}, _ACTIONS, [(3, _FAULTS)], 12, 1.5, has_mirror=True),
     CATALOG,
-    Theme("absence", {Layout((0, 0, 0, 0), 2, 1): 1}, {"store": 6, "store_weakly": 1}, [(1, {"miss_pin": 1})], 0, 3,
-          ((0, 0),), ("",)),
+    Theme("absence", {Layout((0, 0, 0, 0), 2, 1): 1, Layout((0, 0, 0, 0, 0), 2, 1): 2},
+          {"store": 6, "store_weakly": 1}, [(1, {"miss_pin": 1})], 0, 3, ((0, 0),), ("",)),
+    Theme("lab", {Layout((0,) * 5, 2, 1, part_time=2): 2, Layout((0,) * 6, 3, 1, True, part_time=3): 2,
+                  Layout((0,) * 6, 2, 1, part_time=3): 1},
+          {"store": 6, "remove": 4, "collect": 3, "put": 3, "delete": 2, "rename": 2, "snapshot": 1, "restore": 1,
+           "copy": 1, "read": 2},
+          [(5, {"night": 1}), (2, {"holiday": 3, "give_up": 1}), (2, {"crash": 2, "partition": 2, "suspend": 1})],
+          10, 2, ((0, 0), (0.3, 0.05)), ("",), is_thorough=True),
 )
-_TURNS = (0, 1, 2, 3, 4, 6, 5, 1, 2, 3, 6, 9, 2, 7, 10, 8)
+_TURNS = (0, 1, 2, 3, 4, 6, 5, 1, 2, 3, 6, 9, 11, 7, 10, 8)
 
 
 def theme_of(seed: int) -> Theme:

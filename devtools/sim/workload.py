@@ -25,6 +25,7 @@ from devtools.sim.themes import Layout, choose
 from p2pfs import errors
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.handlers import multipart
+from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
 
 log = logging.getLogger("sim")
 
@@ -171,7 +172,7 @@ class Workload:
     def _overtake(self, machine: Machine) -> None:
         """Stop a node in the middle of a removal, and meanwhile store new content with the leaf that it removes."""
         rng, census = self._rng, self._promises.census
-        with Gate(machine.services.audit.remover, rng.choice(["_read_view", "_confirm"]), is_after=True) as gate:
+        with Gate(machine.engine.audit.remover, rng.choice(["_read_view", "_confirm"]), is_after=True) as gate:
             if gate.is_reached_within(3):
                 blocks = gate.arguments[0] if len(gate.arguments) == 1 else [it.block for it in gate.arguments[1]]
                 for leaf in [it for it in map(census.read, sorted(blocks)[:2]) if len(it) == LEAF_BYTES]:
@@ -181,18 +182,23 @@ class Workload:
 
     def _remove(self, machine: Machine) -> None:
         if name := self._pick(self.items, is_object=False):
-            log.info("removes %s at %s", name, machine)
-            versions = self._take(name)
-            gone = {str(it.cid) for it in machine.ask("remove", name)}
-            if gone == {it.name for it in versions}:  # this node may not have heard of all of them
-                self.removed[name] = versions
+            self.remove(machine, name)
+
+    def remove(self, machine: Machine, name: str) -> None:
+        """Remove all versions of a pin. Raises P2pfsError."""
+        log.info("removes %s at %s", name, machine)
+        versions = self._take(name)
+        gone = {str(it.cid) for it in machine.ask("remove", name)}
+        if gone == {it.name for it in versions}:  # this node may not have heard of all of them
+            self.removed[name] = versions
 
     def _rename(self, machine: Machine) -> None:
         if name := self._pick(self.items, is_object=False):
             versions, to = self.items.pop(name), f"pin-{next(self._numbers)}"
             log.info("renames %s to %s at %s", name, to, machine)
             with machine.client(), NodeClient(str(machine.control)) as client:
-                client.catalog.repin(name, "admin", to=to)  # after a failure, one of the names keeps the promises
+                # After a failure, one of the names keeps the promises.
+                client.transport.call(REPIN, RepinRequest(name, "admin", to=to))
             for item in versions:
                 item.promise.name = to
             self.items[to] = versions
@@ -329,11 +335,11 @@ def _may_be_first_node(machine: Machine) -> bool:
     """New nodes that have reached only each other have no keys, and say so, unless `bootstrap_expect` is set."""
     if not machine.process.node:
         return False
-    services, cluster = machine.services, machine.services.cluster
+    engine, cluster = machine.engine, machine.engine.cluster
     if cluster.is_undiscovered:
         return cluster.has_no_seed_answered and not cluster.has_lost_members
     has_met_founder = any(it.name == "a" for it in cluster.membership.snapshot())
-    return not (has_met_founder or cluster.has_lost_members or services.raft_node.raft.voters)
+    return not (has_met_founder or cluster.has_lost_members or engine.raft_node.raft.voters)
 
 
 def require(machine: Machine, *request: object, **options: object) -> S3Response:

@@ -15,9 +15,9 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from p2pfs import errors
-from p2pfs.access import sessions
-from p2pfs.access.identity import Identity
+from p2pfs.access import temporary_credentials
 from p2pfs.access.key_format import ACCESS_KEY, KEY_KINDS, KEY_USE
+from p2pfs.access.node_identity import Identity
 from p2pfs.access.revocations import access_key_id, revoked_key
 from p2pfs.ledger.replicated_ledger import ReplicatedLedger
 from p2pfs.ledger.rows import ABSENT, Row, RowKey, Txn, value_of
@@ -135,7 +135,7 @@ class AccessKeys:
     def session_key(self, row: Row) -> bytes:
         """Return the key that signs an access key's sessions. Raises like `decrypt`."""
         value = value_of(row)
-        return sessions.derive_key(self.decrypt(row), value["secret"], value["at"])
+        return temporary_credentials.derive_key(self.decrypt(row), value["secret"], value["at"])
 
     def unusable(self) -> list[str]:
         """Return the access keys whose secrets this node cannot decrypt; none if the ledger is not readable now."""

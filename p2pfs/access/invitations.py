@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.access.identity import KEY_FILE
-from p2pfs.base.secret_files import require_private
+from p2pfs.access.node_identity import KEY_FILE
+from p2pfs.base.secret_permissions import require_private
 from p2pfs.disks.datadir import TEMP_SUFFIX, disk_error, write_atomically
 from p2pfs.disks.json_checksum import add_checksum, parse_checked
 from p2pfs.net import certificates, tls

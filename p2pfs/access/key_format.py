@@ -1,12 +1,10 @@
-"""S3 access keys: what they and their secrets may consist of, the kinds of their rows, and their listing."""
+"""S3 access keys: what they and their secrets may consist of, and the kinds of their rows."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
 from typing import Any
 
-from p2pfs.protocol import wire
 from p2pfs.protocol.rights import WRITE_ONCE_ROLES
 
 ACCESS_KEY = re.compile(r"[A-Za-z0-9._-]{3,128}")
@@ -25,17 +23,6 @@ KEY_USE = "key-use"
 """When an access key was last used. In a backup, the key's own row has that time, as `used`."""
 KEY_KINDS = (RESTRICTED_KEY, LIMITED_KEY, KEY)
 """The kinds of access keys. If an older version gave one name to several, the first one counts."""
-
-
-def list_keys(send: Callable[[bytes], bytes]) -> dict[str, Any]:
-    """Return the response to KEYS `list` with the keys of all pages. `send` makes one KEYS request."""
-    keys: list[Any] = []
-    after = ""
-    while True:
-        page = wire.parse_json(send(wire.dump_json({"do": "list", "after": after})), dict)
-        keys += page.get("keys", ())
-        if not (after := page.get("next", "")):
-            return page | {"keys": keys}
 
 
 def is_restricted(key: dict[str, Any]) -> bool:

@@ -18,6 +18,8 @@ REVOKED = "revoked"
 """The kind of the row that a revoked ID leaves for good."""
 LOGOUT = "logout"
 """The kind of the row that a cookie leaves until it would have expired."""
+SHARE_LINK = "share"
+"""The kind of the rows of share links, which end with their issuer."""
 WAS_REVOKED = "this access key was removed or changed since, and stays so; p2pfs-cli s3 key new makes another"
 ID_BYTES = 20
 """The size of the ID of a token, a key or a link, as the revocation list accepts it."""

@@ -14,16 +14,19 @@ from p2pfs.access.revocations import (
     logout_key,
     revoked_key,
 )
-from p2pfs.cluster.cluster_view import QUERY_TIMEOUT_S, Cluster
+from p2pfs.access.verbs import RECALL
+from p2pfs.cluster.cluster_view import QUERY_TIMEOUT_S
 from p2pfs.cluster.features import Feature, lacking
 from p2pfs.cluster.gossip import Gossip
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.cluster.swim.revocation import MAX_IDS
 from p2pfs.disks.age_clock import since_boot_s
-from p2pfs.ledger.proposer import check_outcome
+from p2pfs.ledger.proposer import Proposer, check_outcome
+from p2pfs.ledger.raft_node import RaftNode
+from p2pfs.ledger.raft_transport import member_of
 from p2pfs.ledger.replicated_ledger import ReplicatedLedger
 from p2pfs.ledger.rows import MAX_ROWS, RowKey, Txn
-from p2pfs.protocol import wire
+from p2pfs.net.handler_session import Session, handles
 
 MAX_LISTED_IDS = MAX_IDS // 2
 """Links and keys use the revocation list only up to this length, which leaves room for stolen nodes and certificates.
@@ -45,26 +48,27 @@ class Leases:
     A lease begins with a linearizable read, so a gateway that is cut off gets no new one.
     """
 
-    def __init__(self, cluster: Cluster, outdate_caches: Callable[[], None]) -> None:
-        self._cluster, self._outdate_caches = cluster, outdate_caches
-        self._readers: dict[str, float] = {}
-
-    def note_reader(self, id: str) -> None:
-        """Note that a node gets a read index here. It may have just joined, or may have been forgotten."""
-        self._readers[id] = since_boot_s()
+    def __init__(self, raft_node: RaftNode, proposer: Proposer, outdate_caches: Callable[[], None]) -> None:
+        self._raft_node, self._cluster = raft_node, raft_node.cluster
+        self._proposer, self._outdate_caches = proposer, outdate_caches
 
     def end_own(self) -> list[str]:
         """End the leases of this node's gateways, even of hung ones, and return the nodes that may have others."""
         self._outdate_caches()
+        raft_node, cluster = self._raft_node, self._cluster
         since_s = since_boot_s() - KEY_LEASE_S * CLOCK_RATE_MARGIN
-        self._readers = {id: at_s for id, at_s in self._readers.items() if at_s > since_s}
-        return sorted({*self._readers, *(member.id for member in self._cluster.members())})
+        holders = {member.id for member in cluster.members()}
+        # A learner gets its leases from a voter, which names it as a reader. A former voter or process does not.
+        if raft_node.raft.voters and raft_node.settled_since < since_s:
+            absent = {it.id for it in cluster.dead_members() if cluster.is_optional(it)}
+            holders -= absent.difference(map(member_of, raft_node.raft.voters))
+        # A reader may also have just joined, or may have been forgotten.
+        return sorted(holders.union(self._proposer.readers_since(since_s)))
 
     def recall(self, lease_s: float) -> None:
         """Return once no gateway relies on a read from before this call: all nodes have said so, or the time is up."""
         def ask(peer: PeerClient) -> list[str]:
-            response = peer.call("probe", lambda it: it.request("RECALL", first_byte_s=wait_s), wait_s)
-            return list(map(str, wire.parse_json(response, list)))
+            return peer.call("probe", lambda it: it.call(RECALL, None, first_byte_s=wait_s), wait_s)
 
         expiry_s, wait_s = since_boot_s() + lease_s * CLOCK_RATE_MARGIN, min(lease_s, QUERY_TIMEOUT_S)
         confirmed = {self._cluster.id: self.end_own(), **self._cluster.ask_peers(ask, wait_s).results}
@@ -90,7 +94,7 @@ class Revoker:
         self._gossip, self._cluster = gossip, gossip.cluster
         self._confirmed_ms, self._await_disks = confirmed_ms, await_disks
         self._listed = gossip.cluster.membership.revoked
-        self.leases = Leases(gossip.cluster, outdate_caches)
+        self.leases = Leases(ledger.raft_node, ledger.proposer, outdate_caches)
         self._born_in_outage: dict[str, tuple[int, float]] = {}
         """The Raft term and the time at which each such token was made."""
 
@@ -109,7 +113,8 @@ class Revoker:
 
     def catch_up(self) -> str:
         """Learn of all revocations that were acknowledged before the call. Return why that fails, or ""."""
-        if not self._raft_node.raft.voters:  # without a ledger, a revocation needs every member
+        # Without a ledger, a revocation needs every member. But one may have been created without an optional member.
+        if not self._raft_node.raft.voters and not self._cluster.is_optional(self._cluster.membership.me):
             return ""
         if outage := self._raft_cluster.outage_reason:
             return outage
@@ -149,6 +154,9 @@ class Revoker:
     def revoke_client(self, id: str) -> list[str]:
         """Revoke a token or certificate, and return as `announce`. Raises Unready if a token may still work there."""
         untold, failure = self.announce(id), "there is no ledger"
+        if untold and not any(it.name in untold for it in self._cluster.essential_members()):
+            with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed, errors.Refused):
+                self._raft_cluster.ensure_ledger()  # optional members look for it before they accept a token
         if self._raft_node.raft.voters and not (failure := self._raft_cluster.outage_reason):
             try:
                 check_outcome(self._proposer.submit([Txn(((revoked_key(id), "{}"),))])[0])
@@ -203,8 +211,9 @@ class Revoker:
     def _recall_logins(self) -> None:
         self.leases.recall(KEY_LEASE_S if lacking(Feature.RECALL, self._cluster.members()) else LOGIN_LEASE_S)
 
-    def handle_recall(self) -> list[str]:
-        """Answer RECALL. A logout may have just created the ledger, and tokens must be checked against it."""
+    @handles(RECALL)
+    def _end_leases(self, session: Session, _: None) -> list[str]:
+        """A logout may have just created the ledger, and tokens must be checked against it."""
         if not self._raft_node.raft.voters:
             with contextlib.suppress(errors.Unready):
                 self._raft_cluster.find_ledger()

@@ -1,1 +1,1 @@
-"""The recovery kit, and the merging of exported rows into the ledger."""
+"""Exports and imports of metadata, and the recovery kit."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Generic, TypeVar, cast
@@ -12,6 +13,9 @@ from p2pfs import errors, green
 
 Q = TypeVar("Q")
 A = TypeVar("A")
+SLOW_BATCH_S, MAX_LINGER_S = 0.01, 0.02
+LINGER_SHARE = 0.25
+"""After a batch that took longer than a seek, the next one waits for its callers for this share of that time."""
 
 
 @dataclass(eq=False)
@@ -26,8 +30,8 @@ class _Request(Generic[Q, A]):
 class Batcher(Generic[Q, A]):
     """Batches requests: those that arrive while other batches are in flight form the next batch.
 
-    Batches therefore grow with the load, and no caller waits for one to fill. The queue is bounded by the number of
-    callers: each blocks until its result arrives, and withdraws its request if it is killed.
+    Batches therefore grow with the load, and a lone caller never waits for one to fill. The queue is bounded by the
+    number of callers: each blocks until its result arrives, and withdraws its request if it is killed.
     """
 
     def __init__(
@@ -52,6 +56,7 @@ class Batcher(Generic[Q, A]):
         self._running = 0
         self._completed = 0
         """Number of completed batches."""
+        self._arrived = green.Event()
 
     def submit(self, item: Q, timeout_s: float) -> A:
         """Submit a request and return its result or raise its error.
@@ -60,6 +65,7 @@ class Batcher(Generic[Q, A]):
         """
         request: _Request[Q, A] = _Request(item, green.Event())
         self._waiting.append(request)
+        self._arrived.set()
         try:
             if self._running < self._concurrency and len(self._waiting) >= self._min_batch > 1:
                 self._run_inline()
@@ -107,7 +113,10 @@ class Batcher(Generic[Q, A]):
     def _work(self) -> None:
         try:
             while self._is_due(self._running - 1):
-                self._run_batch(self._next_batch())
+                begin = time.monotonic()
+                self._run_batch(batch := self._next_batch())
+                if (took_s := time.monotonic() - begin) > SLOW_BATCH_S:
+                    self._linger(len(batch), min(MAX_LINGER_S, LINGER_SHARE * took_s))
         except green.GreenletExit:
             while self._waiting:  # no worker will serve these
                 batch = self._next_batch()
@@ -115,6 +124,16 @@ class Batcher(Generic[Q, A]):
             raise
         finally:
             self._batch_done()  # an unexpected exception fails only its own batch
+
+    def _linger(self, served: int, seconds: float) -> None:
+        """Wait for the callers that were just served, until there are enough for a concurrent batch.
+
+        They would otherwise take turns with those that have waited meanwhile, and each half would pay for its seeks.
+        """
+        expected, until = min(self._min_batch, served + len(self._waiting)), time.monotonic() + seconds
+        while 1 < expected > len(self._waiting) and (left_s := until - time.monotonic()) > 0:
+            self._arrived.clear()
+            self._arrived.wait(left_s)
 
     def _next_batch(self) -> list[_Request[Q, A]]:
         if len(self._waiting) == 1:  # it is sent whatever it weighs

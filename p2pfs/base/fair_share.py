@@ -20,6 +20,10 @@ class FairShare:
         self._free = slots
         self._held: dict[Hashable, int] = {}
 
+    def resize(self, slots: int) -> None:
+        """Change the number of slots. Those that are taken stay so."""
+        self._free = slots - sum(self._held.values())
+
     def try_acquire(self, party: Hashable) -> bool:
         """Take a slot, or return False if the party has its share."""
         held = self._held.get(party, 0)

@@ -7,6 +7,7 @@ import errno
 import os
 
 TCP_NOTSENT_LOWAT = 25
+_FALLOC_FL_KEEP_SIZE, _FALLOC_FL_PUNCH_HOLE = 1, 2
 _MFD_CLOEXEC = 1
 _PR_SET_THP_DISABLE = 41
 
@@ -26,6 +27,24 @@ def copy_file_range(source: int, target: int, count: int, offset: int) -> int:
 
     read_at, write_at = (ctypes.byref(ctypes.c_int64(offset)) for _ in range(2))
     return _call("copy_file_range", source, read_at, target, write_at, ctypes.c_size_t(min(count, 1 << 30)), 0)
+
+
+def preallocate(fd: int, offset: int, length: int) -> None:
+    """Allocate a range of a file without changing its length. Raises OSError."""
+    _fallocate(fd, _FALLOC_FL_KEEP_SIZE, offset, length)
+
+
+def punch_hole(fd: int, offset: int, length: int) -> None:
+    """Free a range of a file, which then reads as zeros. Raises OSError."""
+    _fallocate(fd, _FALLOC_FL_KEEP_SIZE | _FALLOC_FL_PUNCH_HOLE, offset, length)
+
+
+def _fallocate(fd: int, mode: int, offset: int, length: int) -> None:
+    import ctypes
+
+    # Only a C library with a 32-bit offset type needs the other name, and musl lacks it.
+    name = "fallocate" if ctypes.sizeof(ctypes.c_long) == 8 else "fallocate64"
+    _call(name, fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length))
 
 
 def trim_heap() -> None:

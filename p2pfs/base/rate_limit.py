@@ -32,7 +32,7 @@ class RateLimit:
         if burst < 0:
             raise ValueError(f"the burst must not be negative: {burst} bytes")
         self._rate = _check_rate(rate)
-        self._burst = burst
+        self.burst = burst
         self._level = 0.0
         self._updated_at = -math.inf
 
@@ -44,7 +44,7 @@ class RateLimit:
         """Reserve bytes and return the seconds to wait before using them."""
         self._level = max(0.0, self._level - max(0.0, now - self._updated_at) * self._rate)
         self._updated_at = max(now, self._updated_at)
-        wait_s = max(0.0, self._level - self._burst) / self._rate
+        wait_s = max(0.0, self._level - self.burst) / self._rate
         self._level += bytes
         return wait_s
 

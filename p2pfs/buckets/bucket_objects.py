@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -11,13 +12,24 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.buckets import encryption, transactions
+from p2pfs.buckets.fair_commits import Turns
 from p2pfs.buckets.master_keys.master_keys import MasterKeys
 from p2pfs.buckets.master_keys.object_keys import content_of
 from p2pfs.buckets.names import is_utf8, version_name
-from p2pfs.buckets.rows import BUCKET, OBJECT, VERSION, BucketInfo, Object, bucket_of, bucket_row_key, object_of
+from p2pfs.buckets.rows import (
+    BUCKET,
+    OBJECT,
+    VERSION,
+    BucketInfo,
+    Object,
+    WireRow,
+    bucket_of,
+    bucket_row_key,
+    object_of,
+)
 from p2pfs.buckets.transactions import ALL_VERSIONS, Change, KeyState
-from p2pfs.buckets.turns import Turns
-from p2pfs.buckets.version_pages import read_versions
+from p2pfs.buckets.verbs import Bucket, ListedObject, ObjectVersion
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.ledger.bulk import batches, scan_rows
 from p2pfs.ledger.proposer import Proposer, check_outcome
 from p2pfs.ledger.raft_node import RaftNode
@@ -83,16 +95,13 @@ class Objects:
         row = next(iter(self._read_versions(name, key, id + 1, 1, key + "\0")), None)
         return row if row is not None and (found := object_of(row)).id == id and found.cid else None
 
-    def buckets(self) -> Iterator[dict[str, Any]]:
-        """Yield all buckets in name order, with their usage. The byte count includes older versions."""
+    def buckets(self) -> Iterator[Bucket]:
+        """Yield all buckets in name order, with their usage."""
         self._proposer.refresh()
         for row in self._scan(RowKey(BUCKET)):
             name = row.row_key.key
-            usages = [self._raft_node.read(lambda it, kind=kind: it.usage(kind, name)) for kind in (OBJECT, VERSION)]  # type: ignore[misc]  # noqa: B023 - called at once
-            yield {
-                "name": name, "objects": usages[0].rows, "bytes": sum(it.bytes for it in usages),
-                "created": bucket_of(row).at / 1000,
-            }
+            current, older = (self._raft_node.read(methodcaller("usage", kind, name)) for kind in (OBJECT, VERSION))
+            yield Bucket(name, current.rows, current.bytes + older.bytes, bucket_of(row).at / 1000)
 
     def list_objects(self, name: str, prefix: str = "") -> Iterator[Row]:
         """Yield the objects with a key prefix, in byte order of their keys. Raises NotFound."""
@@ -122,26 +131,38 @@ class Objects:
 
     # --- changes -------------------------------------------------------------------------------------
 
-    def put(self, name: str, objects: Iterable[Object]) -> None:
-        """Make each the current version of its key, in a transaction of its own. Raises NotFound, Refused."""
+    def put(self, name: str, objects: Iterable[Object], check: Callable[[], object] = bool) -> None:
+        """Make each the current version of its key, unless its `write_id` is there already. Raises NotFound, Refused.
+
+        Each has a transaction of its own. `check` may raise, between the reading of a key and its transaction.
+        """
+        def decide(new: Object, state: KeyState) -> Change:
+            check()
+            if state.has_write(new.write_id):
+                return Change(transactions.NO_CHANGE, None)
+            return transactions.put(state, new.replace(at=self._stamp_ms()))
+
         def put_in_turn(new: Object) -> None:
-            self._change(name, new.key, lambda state: transactions.put(state, new.replace(at=self._stamp_ms())))
+            self._change(name, new.key, partial(decide, new))
 
         bucket_seq, now_ms = self.bucket(name).seq, self._stamp_ms()
         puts = [Put(name, new.replace(at=now_ms), bucket_seq) for new in objects]
-        outcomes = self.try_puts(puts)
+        outcomes = self.try_puts(puts, check)
         for outcome in outcomes:
             if isinstance(outcome, errors.P2pfsError):
                 raise outcome
         unwritten = [put.new for put, outcome in zip(puts, outcomes, strict=True) if outcome is None]
         green.run_all("objects", [partial(put_in_turn, new) for new in unwritten])
 
-    def try_puts(self, puts: Sequence[Put]) -> list[Object | errors.P2pfsError | None]:
+    def try_puts(
+        self, puts: Sequence[Put], check: Callable[[], object] = bool
+    ) -> list[Object | errors.P2pfsError | None]:
         """Try each put once, in shared rounds of Raft. Return the version that it has written, or its error.
 
         None means a conflict or a refusal. Its caller then takes its turn at the key, and so learns the reason.
         """
         planned = self._plan(puts)
+        check()
         changes = [change.txn._replace(turn=NEWCOMER, origin=puts[index].origin) for index, change in planned.items()]
         outcomes = (outcome for batch in batches(changes) for outcome in self._proposer.commit_all(batch))
         results: list[Object | errors.P2pfsError | None] = [None] * len(puts)
@@ -182,6 +203,8 @@ class Objects:
         if put.replaces not in (None, ABSENT if current is None else current.seq):
             return None
         state = KeyState.of_rows(bucket, put.new.key, current, self._scan_key)
+        if state.has_write(put.new.write_id):
+            return None
         try:
             return transactions.put(state, put.new.replace(at=max(put.new.at, self._stamp_ms())))
         except (transactions.NoObjectLock, transactions.NotEncrypted):
@@ -206,35 +229,59 @@ class Objects:
 # --- listed objects ------------------------------------------------------------------------------------
 # Describes objects for the listings of clients.
 
-def listed_objects(keys: MasterKeys, rows: Iterable[Row], with_keys: bool) -> Iterator[dict[str, Any]]:
-    """Yield the fields of each version. `with_keys` adds what is needed to decrypt it, or the error."""
+def listed_objects(keys: MasterKeys, rows: Iterable[Row], with_keys: bool) -> Iterator[ListedObject]:
+    """Describe each version. `with_keys` adds what is needed to decrypt it, or the error."""
     last_key = None
     unavailable: dict[str, str] = {}
     for row in rows:
         obj = object_of(row)
-        fields = {
-            "name": obj.key, "cid": obj.cid or None, "size": obj.length, "created": obj.at / 1000,
-            "version": obj.version_id, "is_latest": obj.key != last_key, "is_encrypted": bool(obj.encryption),
-        }
-        if obj.is_private:
-            fields["is_private"] = True
+        version = ObjectVersion(
+            obj.key, CID.parse(obj.cid) if obj.cid else None, obj.length, obj.at / 1000, obj.version_id,
+            obj.key != last_key, bool(obj.encryption), is_private=obj.is_private,
+        )
         if obj.encryption:
             ref = version_name(row.row_key.bucket, obj.key, obj.id)
-            fields |= {"encryption": encryption.mode(obj.encryption), "ref": ref}
-            if with_keys and encryption.is_managed(obj.encryption):
-                fields |= _content_or_error(keys, obj, unavailable)
-        yield fields
+            version = version._replace(encryption=encryption.mode(obj.encryption), ref=ref)
+        needs_key = with_keys and encryption.is_managed(obj.encryption)
+        yield _with_key(keys, version, obj, unavailable) if needs_key else ListedObject(version)
         last_key = obj.key
 
 
-def _content_or_error(keys: MasterKeys, obj: Object, unavailable: dict[str, str]) -> dict[str, Any]:
+def _with_key(keys: MasterKeys, version: ObjectVersion, obj: Object, unavailable: dict[str, str]) -> ListedObject:
     """`unavailable` collects the errors by master key, so that the members are asked only once for each."""
     master = str(obj.encryption.get("master"))
     if master not in unavailable:
         try:
-            return {"content": content_of(keys, obj).to_wire()}
+            return ListedObject(version, content_of(keys, obj).to_wire())
         except errors.Corrupt as error:
-            return {"error": str(error)}
+            return ListedObject(version, error=str(error))
         except errors.Unready as error:
             unavailable[master] = str(error)
-    return {"error": unavailable[master]}
+    return ListedObject(version, error=unavailable[master])
+
+
+# --- versions ------------------------------------------------------------------------------------------
+# Reads the versions of a bucket's keys as one sequence, although they are rows of two kinds.
+
+RowsAfter = Callable[[RowKey, int, str | None], Sequence[Sequence[Any]]]
+"""`read(after, limit, until)` returns the next rows of a kind and bucket in wire format, up to the key `until`."""
+
+
+def read_versions(read: RowsAfter, bucket: str, key: str, before: int, limit: int, until: str | None) -> list[WireRow]:
+    """Return `limit` versions, by key and newest first: those of `key` with an ID below `before`, then later keys'.
+
+    Each row has one more field, which says whether it is its key's latest. `read` should see one snapshot, or it may
+    miss a version that moves between the kinds, or see it twice.
+    """
+    current = read(RowKey(OBJECT, bucket, key, MIN_VERSION), limit + 1, until)
+    older = read(RowKey(VERSION, bucket, key, -before), limit, until)
+    if current and current[0][2] == key:
+        has_latest = json.loads(current[0][5]).get("id", 0) < before
+        current = current if has_latest else current[1:]
+    else:
+        has_latest = all(-row[3] < before for row in read(RowKey(VERSION, bucket, key, MIN_VERSION), 1, key + "\0"))
+    page, previous = list[WireRow](), None if has_latest else key
+    for row in sorted([*current, *older], key=lambda row: row[2])[:limit]:  # the sort is stable
+        page.append([*row, row[2] != previous])
+        previous = row[2]
+    return page

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import TypeVar
 
 from p2pfs.ledger.rows import prefix_end
 
@@ -14,23 +14,7 @@ LOOKUP_WORK = 10
 MAX_BATCH = 500
 PAGE_BYTES = 512 * 1024
 
-Entry = dict[str, Any]
 Item = TypeVar("Item")
-
-
-class Scan(NamedTuple):
-    """Selects one page of a folder."""
-
-    folder: str
-    """Empty, or ends with a slash."""
-    limit: int
-    start: str = ""
-    """The position at which the previous page ended."""
-    begins: str = ""
-    """Only names that continue like this after `folder`."""
-    search: str = ""
-    is_recursive: bool = False
-    """List the names at any depth, instead of subfolders."""
 
 
 def fold(text: str) -> str:
@@ -88,41 +72,3 @@ def walk(
                 position = name + "\0"
         if len(batch) < count:
             return
-
-
-def scan_folder(
-    scan: Scan, names_from: Callable[[str, int], list[str]], describe: Callable[[str], Entry | None]
-) -> tuple[list[Entry], str | None]:
-    """Return a page, which may be short or empty, and the start of the next one or None.
-
-    `names_from(start, count)` returns the first `count` names from `start` on, which may repeat. `describe` returns a
-    name's fields, or None to omit it. Each entry has its name as `key`; a subfolder has nothing else.
-    """
-    entries: list[Entry] = []
-    words, position, work, size = fold(scan.search).split(), scan.start, 0, 0
-
-    def read(start: str, count: int) -> list[str]:
-        nonlocal work
-        batch = names_from(start, count)
-        work += LOOKUP_WORK + len(batch)
-        return batch
-
-    for name, item in walk(
-        read, str, lambda used: min(MAX_BATCH, 4 * used) or 16,  # names inside a subfolder are read in vain
-        prefix=scan.folder + scan.begins, start=scan.start, delimiter="" if scan.is_recursive else "/",
-        offset=len(scan.folder),
-    ):
-        if len(entries) == scan.limit or size > PAGE_BYTES:
-            return entries, position
-        position = position_after(name, is_subfolder=item is None)
-        entry: Entry | None = {"key": name} if item is None else None
-        if item is not None and has_words(name[len(scan.folder) :], words):
-            fields = describe(name)
-            entry = fields and {"key": name, **fields}
-            work += LOOKUP_WORK + (fields["versions"] if fields else 0)
-        if entry:
-            entries.append(entry)
-            size += 6 * len(name) + 2 * len(entry.get("value", "")) + 300  # an upper bound of its JSON
-        if work >= MAX_WORK:
-            return entries, position
-    return entries, None

@@ -58,6 +58,8 @@ log = logging.getLogger(__name__)
 SCAN_INTERVAL_S = 600.0
 """Interval between passes. A pass also runs after midnight UTC, and when this node becomes the leader."""
 TICK_S = 2.0
+CLOCK_S = 10.0
+"""How soon a new day is noticed."""
 PURGE_PAUSE_S = 0.1
 WEBHOOK_WAIT_S = 30.0
 PAUSE_FACTOR = 2
@@ -92,14 +94,14 @@ class LifecycleWorker(Worker):
         """Whether this node was the leader at the last pass, and the confirmed day."""
         self._purged: object = None
         self._undelivered: dict[str, int] = {}
-        self._add_loop("expire", self._tick, delay_s=TICK_S)
+        self._add_loop("expire", self._tick, TICK_S, [raft_node.changes])
 
-    def _tick(self) -> float:
+    def _tick(self) -> green.Pause:
         raft_node, now_ms = self._raft_node, self._confirmed_ms()
         is_leader = raft_node.raft.is_leader
         state = (is_leader, None if now_ms is None else now_ms // DAY_MS)
         if state == self._scanned_as and time.monotonic() < self._scanned_at + SCAN_INTERVAL_S:
-            return TICK_S
+            return TICK_S if now_ms is None else green.Idle(TICK_S, CLOCK_S)
         self._scanned_as, self._scanned_at = state, time.monotonic()
         try:
             if is_leader:

@@ -8,9 +8,9 @@ from operator import methodcaller
 from p2pfs import errors
 from p2pfs.buckets.rows import BUCKET, OBJECT, PARITY, PART, UPLOAD, VERSION, bucket_row_key
 from p2pfs.ledger.bulk import row_pages
-from p2pfs.ledger.proposer import Outcome, Proposer
+from p2pfs.ledger.proposer import Proposer
 from p2pfs.ledger.raft_node import RaftNode
-from p2pfs.ledger.rows import ABSENT, MIN_VERSION, RowKey, Txn
+from p2pfs.ledger.rows import ABSENT, MIN_VERSION, Outcome, RowKey, Txn
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ import json
 
 from p2pfs.buckets.rows import BUCKET, OBJECT, PART, VERSION
 from p2pfs.ledger.rows import FULL, RowKey, Txn
-from p2pfs.ledger.storage.rules import Batch, Trigger
+from p2pfs.ledger.storage.transaction_hooks import Batch, Trigger
 
 
 class Quotas(Trigger):

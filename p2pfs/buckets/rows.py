@@ -13,7 +13,7 @@ import dataclasses
 import itertools
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any, ClassVar, NamedTuple, Self
@@ -43,7 +43,7 @@ _UPLOAD_NUMBERS, _UPLOAD_STEP = 16**14, 2**36
 _VERSION_ID = re.compile("[0-7][0-9a-f]{15}")
 _FOREIGN_ID = re.compile("[!-~]{1,1024}")
 
-WireRow = list[Any]
+WireRow = Sequence[Any]
 """A row as `Row.to_wire` returns it. The gateway decodes these directly, since a listing has 1000 of them."""
 dump_value = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
 
@@ -240,11 +240,13 @@ class Object(_Record):
     conditions: dict[str, str] = field(default_factory=dict)
     """For a multipart upload in progress, the headers `if-match` and `if-none-match` with which it was started."""
     arrived: int = 0
-    """The epoch in which a mirror copied it (`mirror/history.py`)."""
+    """The epoch in which a mirror copied it (`mirror/point_in_time.py`)."""
     since: int = 0
     """The epoch in which the mirror copied its content, if that is earlier."""
     foreign_id: str = ""
     """The version ID that it had at another S3 server. Clients see this one, but `id` gives the order."""
+    write_id: str = ""
+    """Chosen by a client that may send its write to a second node, which then finds it done."""
 
     def with_content(self, content: ObjectContent) -> Object:
         """Return a copy that names this content."""
@@ -260,7 +262,9 @@ class Object(_Record):
 
         It has no unknown fields either: like lock and ACL, they may grant or record something for this version alone.
         """
-        return self.replace(lock=lock, acl=acl, is_null=True, upload=0, arrived=0, since=0, foreign_id="", unknown={})
+        return self.replace(
+            lock=lock, acl=acl, is_null=True, upload=0, arrived=0, since=0, foreign_id="", write_id="", unknown={}
+        )
 
     @property
     def version_id(self) -> str:
@@ -386,7 +390,7 @@ def to_object(row: WireRow) -> Object:
     return _object(row[2], row[4], json.loads(row[5]))
 
 
-def to_objects(rows: list[WireRow]) -> list[Object]:
+def to_objects(rows: Iterable[WireRow]) -> list[Object]:
     """Like `to_object` for a page of rows, with a single JSON parse for all of them."""
     values = json.loads(f"[{','.join([row[5] for row in rows])}]")
     return [_object(row[2], row[4], fields) for row, fields in zip(rows, values, strict=True)]

@@ -1,10 +1,11 @@
 """The transactions that create, change and delete buckets and objects, as pure functions of the rows that were read.
 
-Each is conditional on those rows. After a conflict the caller reads them again (`turns.py`).
+Each is conditional on those rows. After a conflict the caller reads them again (`fair_commits.py`).
 """
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
@@ -25,6 +26,8 @@ from p2pfs.ledger.rows import ABSENT, MIN_VERSION, Row, RowKey, Txn
 
 ALL_VERSIONS = -MIN_VERSION
 """An `id` above that of every version."""
+RECENT_VERSIONS = 16
+"""A repeated write is looked for among so many older versions. It comes within seconds of the first."""
 Rows = list[tuple[RowKey, str | None]]
 
 
@@ -73,6 +76,13 @@ class KeyState(NamedTuple):
             return map(object_of, scan(RowKey(VERSION, bucket.name, key, -before), key + "\0"))
 
         return cls.of(bucket, key, current and object_of(current), older, current and current.value)
+
+    def has_write(self, write_id: str) -> bool:
+        """Return whether a recent version has this `Object.write_id`."""
+        if not write_id or self.newest is None:
+            return False
+        older = itertools.islice(self.older(ALL_VERSIONS), RECENT_VERSIONS) if self.bucket.versioning else ()
+        return any(it.write_id == write_id for it in itertools.chain([self.newest], older))
 
     def transaction(self, rows: Rows, *older: Object) -> Txn:
         """Return the transaction that writes `rows` unless the bucket, the newest version or `older` have changed."""
@@ -145,7 +155,7 @@ def put(state: KeyState, new: Object) -> Change:
 
 def put_unread(bucket: BucketInfo, new: Object) -> Change | None:
     """Like `put` without reading the key, or None if the write depends on its versions or may be refused."""
-    if bucket.versioning or new.lock or (bucket.requires_encryption and not new.encryption):
+    if bucket.versioning or new.lock or new.write_id or (bucket.requires_encryption and not new.encryption):
         return None
     written = new.replace(id=new.at * 1000, is_null=True)
     return Change(Txn(((written.row_key(bucket.name), written.value()),), ((bucket.row_key, bucket.seq),)), written)

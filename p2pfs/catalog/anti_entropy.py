@@ -1,33 +1,43 @@
 """Anti-entropy for the pin catalog: periodically exchanges missed records with a random member.
 
-The digests of 256 partitions (`buckets` in the code and on the wire) are compared first, then the record digests of the
+The digests of 256 partitions (`buckets` in the database's code) are compared first, then the record digests of the
 partitions that differ (docs/internals/CATALOG.md). Set reconciliation (IBLT, minisketch) would send less, but needs a C
 library or considerable mathematics.
 """
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import math
 import random
-import re
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from p2pfs import errors, green
 from p2pfs.base.batcher import Batcher
 from p2pfs.catalog import pins
-from p2pfs.catalog.catalog import Digests
 from p2pfs.catalog.catalog_dump import write_snapshot
+from p2pfs.catalog.initial_sync import SnapshotLoader, is_worthwhile, page_after
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import BATCH, ReplicatedCatalog, send_pins
-from p2pfs.catalog.snapshot import SnapshotLoader, is_worthwhile
+from p2pfs.catalog.verbs import (
+    CATALOG,
+    DIFFPINS,
+    DIGESTS,
+    PIN,
+    Digests,
+    Partition,
+    PinBatch,
+    PinResponse,
+    RecordDigests,
+)
 from p2pfs.catalog.watermarks import Watermarks
 from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.cluster.features import Feature, lacking
 from p2pfs.cluster.peer_client import PeerClient
-from p2pfs.cluster.swim.member import Member
-from p2pfs.net.client_connection import Connection
-from p2pfs.protocol import wire
+from p2pfs.net.handler_session import Session, handles
 from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
@@ -41,46 +51,52 @@ JOIN_POLL_S = 0.02
 HAND_OVER_S = 5.0
 """How long a draining node may spend at shutdown on checking that other members have its pins."""
 WATERMARK_RETRY_S = 60.0
-BUCKET_BYTES = 32 * 1024 * 1024
-"""Size limit of a BUCKET response: a few 100,000 records, while a catalog of two million has 8,000 per partition."""
+PARTITION_BYTES = 32 * 1024 * 1024
+"""Size limit of a response to DIFFPINS: a few 100,000 records. A catalog of two million has 8,000 per partition."""
 MAX_REJECTED = 10_000
 """A sync aborts after the full catalog has rejected this many records: the next sync would only send them again."""
 MAX_CUTOFF_MS = 2**63
 """A cutoff later than every tombstone. A catalog with no space for a tombstone does not have its pin either."""
+AWAY_SLACK_MS = 86_400_000
+"""A member's last sync may have been with one that had not heard of the latest removals."""
+MET_PREFIX = "met."
+"""Of the catalog's notes for `has_met`."""
 TIMEOUT_REASON = "it did not answer in time"
 FUTURE_STAMP_REASON = "it has records from over a day in the future; check the clocks of both nodes"
-_DIGEST = re.compile(rb"[0-9a-f]{32}")
 
 
 class AntiEntropy(Worker):
     """Syncs this node's catalog with those of the other members, and records when each was last in sync."""
 
     def __init__(
-        self, replicated_catalog: ReplicatedCatalog, cluster: Cluster, folder: Path, sync_interval_s: float
+        self, replicated_catalog: ReplicatedCatalog, cluster: Cluster, folder: Path, sync_interval_s: float,
+        look_for_ledger: Callable[[PeerClient], None] = lambda peer: None,
     ) -> None:
-        """Pins that a sync drops are saved to a file in `folder`."""
+        """Pins that a sync drops are saved to a file in `folder`. `look_for_ledger` may raise P2pfsError."""
         super().__init__("anti-entropy")
         self.replicated_catalog = replicated_catalog
         self._catalog = replicated_catalog.catalog
         self._cluster = cluster
         self._folder = folder
         self._sync_interval_s = sync_interval_s
+        self._look_for_ledger = look_for_ledger
         self.watermarks = Watermarks(replicated_catalog, cluster.id)
         self.snapshot = SnapshotLoader(replicated_catalog)
         self._pulled_at: dict[str, float] = {}
-        """When the last sync began that brought all records of each member."""
+        self._pulled_in: dict[str, int] = {}
+        """The `Cluster.life` in which the last sync began that brought all records of each member."""
         self._failed: set[str] = set()
         """The members with which the last sync failed, or is overdue."""
         self._scheduled: set[str] = set()
         self._sync_wanted = green.Signal()
-        self._has_waited = False
+        self._has_waited, self._life = False, cluster.life
         self._catching_up: set[str] = set()
         self._catch_up_batcher: Batcher[None, None] = Batcher(self._group, "catch-up", self._catch_up, 2**31)
-        replicated_catalog.on_rebuilt = self._on_rebuilt
         self._add_loop("sync", self._sync_round, wakes_on=[self._sync_wanted])
         self._add_loop("watermarks", self._follow_clock, wakes_on=[replicated_catalog.clock.went_back])
 
-    def _on_rebuilt(self) -> None:
+    def start_over(self) -> None:
+        """Forget what was compared, and sync with all members. Call this when the catalog was rebuilt."""
         self.watermarks.reset()
         self.snapshot = SnapshotLoader(self.replicated_catalog)
         for peer in self._cluster.live_peers():
@@ -104,7 +120,9 @@ class AntiEntropy(Worker):
     def _sync_round(self) -> green.Idle:
         ids = list(self._scheduled)
         self._scheduled.clear()
-        peers = self._cluster.live_peers()
+        peers, life = self._cluster.live_peers(), self._cluster.life
+        if life != self._life:  # it has missed what was pushed meanwhile
+            ids, self._life = [peer.member.id for peer in peers], life
         if not ids and peers and self._has_waited:
             ids = [random.choice(peers).member.id]
         for peer in peers:
@@ -128,13 +146,31 @@ class AntiEntropy(Worker):
             green.sleep(JOIN_POLL_S)
         self._catch_up_batcher.submit(None, 2 * CATCH_UP_S)
 
+    @property
+    def is_up_to_date(self) -> bool:
+        """Whether all always-on members are up, and this node has their records since it was last taken for dead."""
+        cluster = self._cluster
+        return not cluster.is_undiscovered and all(
+            it.id == cluster.id or (cluster.is_reachable(it) and self._pulled_in.get(it.id) == cluster.life)
+            for it in cluster.essential_members()
+        )
+
+    def has_met(self, id: str) -> bool:
+        """Return whether this node has synced with a member and asked it for a ledger, after 0.9.0 was gone.
+
+        Until then, that member may be the only one to know of records that need this node's copies.
+        """
+        return bool(self.replicated_catalog.run(self._catalog.get_meta, MET_PREFIX + id))
+
     def missing_witnesses(self, write_quorum: int) -> set[str]:
         """Return the members that are unheard of, if they are so many that they alone could have acknowledged a pin."""
         cluster = self._cluster
-        heard = {it.member.id for it in cluster.live_peers()}.intersection(self._pulled_at) - self._failed
-        unheard = {it.id for it in cluster.members()} - heard - {cluster.id}
+        heard = {it.member.id for it in cluster.live_peers()}.intersection(self._pulled_in) - self._failed
+        unheard = {it.id for it in cluster.members()} - heard - cluster.away - {cluster.id}
+        if (staying := {it.id for it in cluster.essential_members() if not it.drains}) and staying <= unheard:
+            return unheard  # a single one needs no other for its quorum
         # A pin with two replicas is acknowledged by two members, even if the quorum is higher.
-        return unheard if len(unheard) >= cluster.quorum(min(2, write_quorum)) else set()
+        return unheard if len(unheard) >= cluster.cap_by_members(min(2, write_quorum)) else set()
 
     def require_witnesses(self, write_quorum: int) -> None:
         """Call this after `catch_up`, before saying that a pin does not exist. Raises Unavailable."""
@@ -161,7 +197,7 @@ class AntiEntropy(Worker):
         return requests
 
     def sync_all(self, cutoff_ms: int = 0) -> dict[str, str]:
-        """Sync with every member now. Returns the reason for each failure by member name, including absent members.
+        """Sync with every member now. Returns the reason for each failure by member id, including absent members.
 
         Takes at most slightly longer than COMPARE_S. See `sync_with` for `cutoff_ms`.
         """
@@ -180,14 +216,12 @@ class AntiEntropy(Worker):
                 result: str | None = tasks[member.id].value
                 reason = TIMEOUT_REASON if result is None else result
             if reason:
-                failures[member.name] = reason
+                failures[member.id] = reason
         return failures
 
-    def pull_all(self) -> list[Member]:
-        """Like `sync_all`, but return the members that may have records which this node lacks."""
-        begin, cluster = time.monotonic(), self._cluster
-        self.sync_all()
-        return [it for it in cluster.members() if it.id != cluster.id and self._pulled_at.get(it.id, -math.inf) < begin]
+    def has_pulled_since(self, id: str, begin: float) -> bool:
+        """Return whether this node has every record that a member had at this time of the monotonic clock."""
+        return id in self._pulled_at and self._pulled_at[id] >= begin
 
     def is_known_elsewhere(self, replicas: int) -> bool:
         """Return whether at least `replicas` non-draining members have every live pin of this node, after a sync.
@@ -205,7 +239,7 @@ class AntiEntropy(Worker):
         self._try_sync(peer)
         deadline = time.monotonic() + COMPARE_S
         try:
-            theirs = parse_digests(peer.call("catalog", lambda connection: connection.request("DIGESTS"))).buckets
+            theirs = peer.call("catalog", lambda it: it.call(DIGESTS, None)).buckets
             ours = self.replicated_catalog.run(self._catalog.digests).buckets
             for partition in range(pins.PARTITIONS):
                 if theirs[partition] != ours[partition]:
@@ -239,15 +273,16 @@ class AntiEntropy(Worker):
         """
         begin, begin_ms, id = time.monotonic(), self.replicated_catalog.now_ms(), peer.member.id
         deadline, quarantined = begin + COMPARE_S, self._catalog.quarantined
+        life, is_upgraded = self._cluster.life, not lacking(Feature.INFORMED_HOLDERS, self._cluster.members())
         peer.read_clock()
         # Watermarks come first, so that the digests below cover everything the peer has seen.
-        summary = send_pins(peer, b"[]")
+        summary = send_pins(peer, PinBatch.of([]))
         if may_skip and summary.takes_snapshot and is_worthwhile(summary.records, self.snapshot.records):
             return
         if not self.snapshot.load(peer, summary.records, deadline):
             self.sync_soon(id)
             raise errors.DeadlinePassed(f"still loading a snapshot of the catalog after {COMPARE_S:g} s")
-        theirs = parse_digests(peer.call("catalog", lambda connection: connection.request("DIGESTS")))
+        theirs = peer.call("catalog", lambda it: it.call(DIGESTS, None))
         ours = self.replicated_catalog.run(self._catalog.digests)
         our_marks, their_marks = self.watermarks.for_peer(id, summary.seen)
         to_drop: list[Pin] = []
@@ -268,9 +303,9 @@ class AntiEntropy(Worker):
             stale_remote = pins.removed_elsewhere(remote, local, our_marks, ours.purged_ms)
             stale_local = pins.removed_elsewhere(local, remote, their_marks, theirs.purged_ms)
             failure = self._merge_remote(list(set(remote).difference(stale_remote)), id, cutoff_ms) or failure
-            settled, live_remote = {*remote, *stale_local}, {pin.key for pin in remote if not pin.removed}
+            not_to_send, live_remote = {*remote, *stale_local}, {pin.key for pin in remote if not pin.removed}
             to_send = [
-                pin for pin in local if pin not in settled
+                pin for pin in local if pin not in not_to_send
                 and (pin.key in live_remote or not pins.is_purgeable(pin, theirs.purged_ms))
             ]
             their_failure = self._send(peer, to_send, cutoff_ms) or their_failure
@@ -280,9 +315,14 @@ class AntiEntropy(Worker):
             self._drop_stale(peer.member.name, to_drop)
         if failure:
             raise failure
+        self._pulled_in[id] = max(life, self._pulled_in.get(id, life))
         self._pulled_at[id] = max(begin, self._pulled_at.get(id, begin))
         if their_failure:
             raise their_failure
+        if is_upgraded and not self.has_met(id):
+            with contextlib.suppress(errors.P2pfsError):  # the next sync tries again
+                self._look_for_ledger(peer)
+                self.replicated_catalog.run(self._catalog.set_meta, MET_PREFIX + id, "yes")
         if in_sync:
             # Use the clock that is behind, so that every later write on either node is newer than this time.
             synced_ms = begin_ms + min(0, round(peer.clock_ahead_s * 1000))
@@ -291,24 +331,22 @@ class AntiEntropy(Worker):
     def _differences(self, peer: PeerClient, partition: int, deadline: float) -> tuple[list[Pin], list[Pin]]:
         """Return a partition's records that only this node has, and those only the peer has. Times out at `deadline`.
         """
-        ours = b"".join(self.replicated_catalog.run(self._catalog.bucket_digests, partition))
+        ours = Partition(partition, RecordDigests(self.replicated_catalog.run(self._catalog.bucket_digests, partition)))
         remote: list[Pin] = []
+        bytes_left = PARTITION_BYTES
 
-        def use(connection: Connection) -> bytes:
-            response = connection.stream("BUCKET", partition, body=ours)
-            bytes_left = BUCKET_BYTES
-            for part in response:
-                bytes_left -= len(part)
-                if bytes_left < 0:
-                    raise errors.TooBig(f"over {BUCKET_BYTES} bytes of records in catalog partition {partition}")
-                remote.extend(self.replicated_catalog.parse_records(part))
-            return response.result
+        def add(part: PinBatch) -> None:
+            nonlocal bytes_left
+            bytes_left -= len(part.body)
+            if bytes_left < 0:
+                raise errors.TooBig(f"over {PARTITION_BYTES} bytes of records in catalog partition {partition}")
+            remote.extend(self.replicated_catalog.parse_records(part))
 
         # Without an overall deadline, a peer could send timely parts forever.
         with green.deadline(
             max(0.0, deadline - time.monotonic()), f"syncing catalog partition {partition} of {pins.PARTITIONS}"
         ):
-            local_only = pins.split_digests(peer.call("catalog", use))
+            local_only = peer.call("catalog", lambda it: it.call_streaming(DIFFPINS, ours, add))
         return self.replicated_catalog.run(self._catalog.find_digests, partition, local_only), remote
 
     def _merge_remote(self, records: list[Pin], id: str, cutoff_ms: int) -> errors.P2pfsError | None:
@@ -327,15 +365,50 @@ class AntiEntropy(Worker):
         needed = [pin for pin in records if not pins.is_purgeable(pin, cutoff_ms)]
         for group in (needed, purgeable):
             for batch in pins.in_batches(group, BATCH):
-                body = wire.dump_json([pin.to_wire() for pin in batch])
                 try:
-                    rejection = send_pins(peer, body).rejection
+                    rejection = send_pins(peer, PinBatch.of(batch)).rejection
                 except (errors.NoSpace, errors.ReadOnly) as error:  # its own records can still be read
                     return error
                 failure = (
                     failure if group is purgeable and isinstance(rejection, errors.NoSpace) else rejection or failure
                 )
         return failure
+
+    # --- for other members ---------------------------------------------------------------------------
+
+    @handles(PIN)
+    def _receive_pins(self, session: Session, batch: PinBatch) -> PinResponse:
+        replicated_catalog = self.replicated_catalog
+        records = replicated_catalog.parse_records(batch)
+        if not records:
+            return PinResponse(
+                seen=self.watermarks.snapshot(), records=self.snapshot.records, takes_snapshot=self.snapshot.is_possible
+            )
+        refused = sum(map(replicated_catalog.is_too_far_ahead, records))
+        changed = replicated_catalog.merge_remote(records, session.member_id)
+        full = replicated_catalog.count_rejected(records)
+        outranked_by = replicated_catalog.outranking_stamp(records) if changed < len(records) else 0
+        return PinResponse(changed, refused, full, outranked_by, self._cluster.is_dead(session.member_id))
+
+    @handles(DIGESTS)
+    def _send_digests(self, session: Session, _: None) -> Digests:
+        return self.replicated_catalog.run(self._catalog.digests)
+
+    @handles(DIFFPINS)
+    def _send_differences(self, session: Session, theirs: Partition) -> RecordDigests:
+        if theirs.partition >= pins.PARTITIONS:
+            raise errors.ProtocolError(f"there is no partition {theirs.partition}")
+        records, remote_only = self.replicated_catalog.run(self._catalog.differences, theirs.partition, theirs.body)
+        for batch in pins.in_batches(records, BATCH):
+            session.part(PinBatch.of(batch).body)
+            green.sleep(0)
+        return RecordDigests(remote_only)
+
+    @handles(CATALOG)
+    def _send_page(self, session: Session, after: PinBatch) -> None:
+        last = next(iter(self.replicated_catalog.parse_records(after)), None)
+        for part in page_after(self.replicated_catalog, last):
+            session.part(part.body)
 
     # --- purged tombstones ---------------------------------------------------------------------------
 
@@ -357,34 +430,21 @@ class AntiEntropy(Worker):
     def purge(self, lifetime_s: float, needed_ms: float = math.inf) -> int:
         """Purge tombstones older than `lifetime_s` seconds and than the time `needed_ms`, and return their number.
 
-        Nothing is purged while a member is absent or a sync fails, because that member may have missed the removal.
-        Nothing is purged without a confirmed time either.
+        Nothing is purged while a member is missing or a sync fails, because that member may have missed the removal.
+        For one that is only away, the tombstones since its last sync stay. Nothing is purged without a confirmed time.
         """
+        away, seen = self._cluster.away, self.watermarks.snapshot()
+        needed_ms = min([needed_ms, *(seen.get(id, 0) - AWAY_SLACK_MS for id in away)])
         now_ms = self.replicated_catalog.clock.confirmed_ms() or 0
         until_ms = pins.horizon_ms(int(min(now_ms, needed_ms + 1000 * lifetime_s)), lifetime_s)
         oldest = self.replicated_catalog.run(self._catalog.oldest_removed)
-        if oldest is None or not pins.is_purgeable(oldest, until_ms) or self._cluster.dead_members():
+        if oldest is None or not pins.is_purgeable(oldest, until_ms) or self._cluster.missing_members():
             return 0
-        if failures := self.sync_all(MAX_CUTOFF_MS):
-            log.info("keeping old tombstones: the catalog could not be compared with %s", ", ".join(failures))
+        if failed := self.sync_all(MAX_CUTOFF_MS).keys() - away:
+            log.info("keeping old tombstones: the catalog could not be compared with %s", self._cluster.names(failed))
             return 0
         purged = self.replicated_catalog.purge(until_ms)
         log.info("purged %d old tombstones", purged)
         while self.replicated_catalog.run(self._catalog.shrink):
             pass
         return purged
-
-
-def parse_digests(body: bytes) -> Digests:
-    """Parse a DIGESTS response: 256 lines of 32 hex digits, then decimal milliseconds. Raises ProtocolError."""
-    *lines, purged = body.split(b"\n")
-    if len(lines) != pins.PARTITIONS or not all(map(_DIGEST.fullmatch, lines)):
-        raise errors.ProtocolError("a DIGESTS response must have 256 lines of 32 hex digits and one of milliseconds")
-    if not purged.isdigit() or len(purged) > 15:
-        raise errors.ProtocolError("the last line of a DIGESTS response is not a number of milliseconds")
-    return Digests([int(line, 16) for line in lines], int(purged))
-
-
-def format_digests(digests: Digests) -> bytes:
-    """Encode the response to DIGESTS."""
-    return b"\n".join([*(b"%032x" % digest for digest in digests.buckets), b"%d" % digests.purged_ms])

@@ -20,12 +20,12 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.catalog.catalog_dump import CatalogJournal, current_state, read_snapshot
-from p2pfs.catalog.pin_search import PinSearch
 from p2pfs.catalog.pins import PARTITIONS, Pin, is_purgeable, partition_of, record_digest, supersedes
 from p2pfs.catalog.protection import Protection
-from p2pfs.catalog.reader import COLUMNS, salvage
-from p2pfs.catalog.reserve import release_unused, with_reserve
+from p2pfs.catalog.reader import COLUMNS, PinSearch, salvage
+from p2pfs.catalog.reserved_space import release_unused, with_reserve
 from p2pfs.catalog.schema import mark_loaded, open_database, quarantine
+from p2pfs.catalog.verbs import Digests
 from p2pfs.cluster.hlc import ms_of, stamp_of
 from p2pfs.disks.datadir import disk_errors
 from p2pfs.disks.device_reads import DatabaseEvictor
@@ -62,15 +62,6 @@ class RecordCounts(NamedTuple):
     live: int
     removed: int
     """Tombstones."""
-
-
-class Digests(NamedTuple):
-    """The summary that two nodes compare during anti-entropy."""
-
-    buckets: list[int]
-    """For each partition, the XOR of its records' digests."""
-    purged_ms: int
-    """Tombstones older than this (milliseconds since 1970) have been purged. 0 if there has been no purge."""
 
 
 class Catalog(PinSearch):

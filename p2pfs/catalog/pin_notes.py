@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import binascii
+import re
 from collections.abc import Collection
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.formats.ipld.import_profile import CHUNKERS
 from p2pfs.formats.source_notes import MAX_BYTES, SourceNotes
+
+_CHUNKER = re.compile(r"[\w-]{1,20}")
+"""Also those of later versions, whose records must be kept as they are."""
 
 
 class PinNotes(NamedTuple):
@@ -17,20 +22,24 @@ class PinNotes(NamedTuple):
     """False if files were skipped, or kept changing."""
     data: bytes = b""
     """Encoded `SourceNotes`. Those of encrypted content are encrypted too."""
+    chunker: str = CHUNKERS[0]
+    """The next version of its name gets the same, so that the two can share blocks."""
 
     def __str__(self) -> str:
         state = "complete" if self.is_complete else "partial"
+        state += f"+{self.chunker}" * (self.chunker != CHUNKERS[0])
         return f"{state},{binascii.b2a_base64(self.data, newline=False).decode('ascii')}" if self.data else state
 
     @classmethod
     def parse(cls, text: object) -> PinNotes:
         """The inverse of `str`. Raises ProtocolError."""
         state, _, data = text.partition(",") if isinstance(text, str) and text.isascii() else ("", "", "")
+        state, _, chunker = state.partition("+")
         try:
-            notes = cls(state == "complete", binascii.a2b_base64(data))
+            notes = cls(state == "complete", binascii.a2b_base64(data), chunker or CHUNKERS[0])
         except binascii.Error:
             notes = cls(True)
-        if str(notes) != text or len(notes.data) > MAX_BYTES:
+        if str(notes) != text or len(notes.data) > MAX_BYTES or not _CHUNKER.fullmatch(notes.chunker):
             raise errors.ProtocolError(f"a catalog record's notes cannot be {ascii(text)[:60]}")
         return notes
 
@@ -41,4 +50,4 @@ class PinNotes(NamedTuple):
 
     def with_gaps(self, paths: Collection[str]) -> PinNotes:
         """Add what the node itself could not read. That happens only to unencrypted content. Raises Malformed."""
-        return PinNotes(False, SourceNotes.decode(self.data).with_gaps(paths).encode())
+        return self._replace(is_complete=False, data=SourceNotes.decode(self.data).with_gaps(paths).encode())

@@ -19,6 +19,7 @@ from p2pfs import errors
 from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.cluster.hlc import MAX_STAMP, ms_of
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.import_profile import CHUNKERS
 from p2pfs.formats.redundancy import Coding
 
 PARTITIONS = 256
@@ -85,6 +86,11 @@ class Pin(NamedTuple):
         return self.notes is not None and not self.notes.is_complete
 
     @property
+    def chunker(self) -> str | None:
+        """The chunker of its store, if that is noted and this version has it."""
+        return self.notes.chunker if self.notes is not None and self.notes.chunker in CHUNKERS else None
+
+    @property
     def removed_ms(self) -> int:
         """When a tombstone's record was removed or expired."""
         return ms_of(self.stamp) if self.expires is None else self.expires
@@ -93,7 +99,7 @@ class Pin(NamedTuple):
         """Return the record as of cluster time `now_ms`: a tombstone if it has expired."""
         return self if self.expires is None else self._replace(removed=self.expires <= now_ms)
 
-    def to_wire(self) -> dict[str, Any]:
+    def to_wire(self) -> dict[str, object]:
         """Encode as a JSON object."""
         row = self._asdict() | {"cid": str(self.cid), "coding": str(self.coding), "notes": str(self.notes)}
         if self.notes is None:
@@ -170,7 +176,7 @@ def in_batches(records: Iterable[Pin], count: int) -> Iterator[list[Pin]]:
     batch: list[Pin] = []
     size = 0
     for pin in records:
-        notes_bytes = len(pin.notes.data) if pin.notes else 0
+        notes_bytes = len(pin.notes.data) + len(pin.notes.chunker) if pin.notes else 0
         if len(batch) == count or size + notes_bytes > BATCH_NOTES_BYTES:
             yield batch
             batch, size = [], 0
@@ -188,13 +194,6 @@ def partition_of(key: Key) -> int:
 def record_digest(pin: Pin) -> int:
     """Return a 128-bit hash of the canonical encoding. It detects accidental differences, not deliberate ones."""
     return xxhash.xxh3_128_intdigest(pin.to_bytes())
-
-
-def split_digests(body: bytes) -> set[bytes]:
-    """Split the body of a BUCKET request or response into record digests. Raises ProtocolError."""
-    if len(body) % DIGEST_BYTES:
-        raise errors.ProtocolError(f"{len(body)} bytes are not a list of {DIGEST_BYTES}-byte digests")
-    return {body[start : start + DIGEST_BYTES] for start in range(0, len(body), DIGEST_BYTES)}
 
 
 # --- tombstone lifetime --------------------------------------------------------------------------------

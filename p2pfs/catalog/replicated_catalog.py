@@ -3,30 +3,29 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import math
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple, ParamSpec, TypeVar
+from typing import NamedTuple, ParamSpec, TypeVar
 
 from p2pfs import errors, green, metrics
 from p2pfs.base.rate_limit import pause_after
 from p2pfs.catalog import pins
 from p2pfs.catalog.catalog import Catalog
-from p2pfs.catalog.pins import MAX_COUNT, Pin
+from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.protection import Protection
 from p2pfs.catalog.tail_writer import TailWriter
+from p2pfs.catalog.verbs import PIN, PinBatch, PinResponse
 from p2pfs.cluster import hlc
 from p2pfs.cluster.cluster_clock import ClusterClock
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.peer_client import PeerClient
-from p2pfs.cluster.swim.member import MemberId
 from p2pfs.disks.datadir import disk_error
-from p2pfs.formats.json_records import at_most, between
 from p2pfs.formats.problems import Advice, Problem
-from p2pfs.protocol import wire
 from p2pfs.units import format_duration
 from p2pfs.worker import Worker
 
@@ -56,33 +55,21 @@ CHECK_S = 3600.0
 MAX_HOURLY_CHECKED_PINS = 10_000
 MAX_SKIPPED_CHECKS = 23
 """A larger or unchanged catalog is verified once a day."""
-MAX_WATERMARKS = 8192
-"""Limit on indirect watermarks, in a response and in memory. Pins removed by members beyond it may reappear."""
 
 
-class PinResponse(NamedTuple):
-    """The response to PIN. Only an empty request gets the last three fields."""
+class Published(NamedTuple):
+    """Which members have stored some records."""
 
-    refused: int = 0
-    full: int = 0
-    outranked_by: Annotated[int, between(0, hlc.MAX_STAMP - 1)] = 0
-    """The stamp of the member's tombstone that supersedes a sent record, or 0 if none does."""
-    seen: Annotated[dict[MemberId, Annotated[int, between(0, 10**15 - 1)]], at_most(MAX_WATERMARKS)] | None = None
-    """Its watermarks in Unix milliseconds."""
-    records: Annotated[int, between(0, MAX_COUNT)] = 0
-    takes_snapshot: bool = False
-
-    @property
-    def rejection(self) -> errors.P2pfsError | None:
-        """The error if the member rejected some records."""
-        if self.refused:
-            return errors.Refused("it rejects a timestamp so far in the future; check the clocks of both nodes")
-        return errors.NoSpace("its catalog is full; see [storage] max_pins there") if self.full else None
+    informed: frozenset[str]
+    holders: list[str]
+    """Those of them that count towards a quorum. The records of a draining node leave with it."""
+    is_thought_dead: bool
+    """Whether one of them lists this node as dead."""
 
 
-def send_pins(peer: PeerClient, body: bytes, wait_s: float = 10.0) -> PinResponse:
-    """Send a JSON list of records with PIN. Raises P2pfsError."""
-    return wire.decode_body(PinResponse, peer.call("catalog", lambda it: it.request("PIN", body=body), wait_s))
+def send_pins(peer: PeerClient, batch: PinBatch, wait_s: float = 10.0) -> PinResponse:
+    """Have a member merge the records. Raises P2pfsError."""
+    return peer.call("catalog", lambda it: it.call(PIN, batch), wait_s)
 
 
 def _wait(pushes: list[green.Greenlet], seconds: float, is_enough: Callable[[], bool] = lambda: False) -> None:
@@ -110,8 +97,17 @@ class ReplicatedCatalog(Worker):
     """The catalog and its hybrid clock, for use from greenlets. One native thread makes all SQLite calls."""
 
     def __init__(
-        self, catalog: Catalog, cluster: Cluster, journal: Path, clock: ClusterClock, tail: TailWriter
+        self, catalog: Catalog, cluster: Cluster, journal: Path, clock: ClusterClock, tail: TailWriter,
+        on_change: Callable[[list[Pin]], None], on_rebuilt: Callable[[], None],
+        on_publish: Callable[[list[Pin]], None],
     ) -> None:
+        """`on_change` gets the records that a merge changed, and before those tombstones for the live ones that were
+        replaced by records that need other blocks or fewer. `on_rebuilt` follows the rebuild of a damaged database from
+        the journal. Both are called on the hub, and must not block.
+
+        `on_publish` is called before this node publishes live records, and after it has published tombstones. It
+        may block.
+        """
         super().__init__("catalog")
         self.catalog = catalog
         self.clock = clock
@@ -125,14 +121,7 @@ class ReplicatedCatalog(Worker):
         self._skipped_checks = 0
         self._merge_locks: weakref.WeakValueDictionary[str, green.Semaphore] = weakref.WeakValueDictionary()
         self._changing, self._digests_before = 0, list[int]()
-        self.on_change: Callable[[list[Pin]], None] | None = None
-        """Called on the hub with the records that a merge changed. Must not block."""
-        self.on_replaced: Callable[[list[Pin]], None] | None = None
-        """Called before that with the live records that were replaced by ones that need other blocks or fewer."""
-        self.end_dead_links: Callable[[list[Pin]], None] = lambda records: None
-        """Called before this node publishes live records, and after it has published tombstones. It may block."""
-        self.on_rebuilt: Callable[[], None] | None = None
-        """Called on the hub after a damaged database was rebuilt from the journal. Must not block."""
+        self._on_change, self._on_rebuilt, self._on_publish = on_change, on_rebuilt, on_publish
         self.changes = green.Signal()
         """Notified with `on_change` and `on_rebuilt`, and when the journal may need a rewrite."""
         self._add_loop("expire", self.expire, wakes_on=[self.changes])
@@ -151,26 +140,25 @@ class ReplicatedCatalog(Worker):
         """Run `job` in the catalog's thread. If the database is damaged, it is rebuilt and the job is retried."""
         before = self.catalog.quarantined
         try:
-            return self._thread.run(self._run, job, args, kwargs)
+            return self._thread.run(self._run, functools.partial(job, *args, **kwargs))
         except OSError as error:  # on XFS, even `stat` fails after a disk error
             raise disk_error(f"cannot use {self.catalog.path}", error) from error
         finally:
             if self.catalog.quarantined != before:
                 self.changes.notify()
-                if self.on_rebuilt:
-                    self.on_rebuilt()
+                self._on_rebuilt()
 
-    def _run(self, job: Callable[..., T], args: tuple[Any, ...], kwargs: dict[str, Any]) -> T:
+    def _run(self, job: Callable[[], T]) -> T:
         catalog = self.catalog
         if not catalog.is_damaged:
             try:
-                return job(*args, **kwargs)
+                return job()
             except errors.Corrupt as error:
                 if not catalog.is_damaged:
                     raise
                 log.error("%s", error)
         catalog.rebuild()
-        return job(*args, **kwargs)
+        return job()
 
     # --- records -------------------------------------------------------------------------------------
 
@@ -220,8 +208,9 @@ class ReplicatedCatalog(Worker):
         rejected = self.catalog.dropped_records
         with self._announcing():
             changed = self.run(self.catalog.load if is_bulk else self.catalog.merge, accepted)
-            if (replaced := self.catalog.take_replaced()) and self.on_replaced:
-                self.on_replaced(replaced)
+            if replaced := self.catalog.take_replaced():  # only a walk lowers what the live set asks for
+                stamp = hlc.stamp_of(self.now_ms())
+                self._on_change([pin._replace(removed=True, expires=None, stamp=stamp) for pin in replaced])
             if changed:
                 self._notify(changed)
         if self.catalog.dropped_records != rejected and time.monotonic() - self._full_logged > FULL_LOG_S:
@@ -248,8 +237,7 @@ class ReplicatedCatalog(Worker):
         metrics.PINS.set(counts.live)
         metrics.TOMBSTONES.set(counts.removed)
         self.changes.notify()
-        if self.on_change:
-            self.on_change(changed)
+        self._on_change(changed)
 
     def merge_remote(self, records: list[Pin], member_id: str) -> int:
         """Merge a member's records in slices, one message per member at a time. Returns the number of changes."""
@@ -312,25 +300,25 @@ class ReplicatedCatalog(Worker):
             if existing is not None and existing.removed and pins.supersedes(existing, pin)
         ), default=0)
 
-    def parse_records(self, body: bytes) -> list[Pin]:
-        """Parse the records of a message. Raises ProtocolError."""
-        rows = wire.parse_json(body, list)
+    def parse_records(self, batch: PinBatch) -> list[Pin]:
+        """Parse the records of a message, in slices. Raises ProtocolError."""
         records: list[Pin] = []
         now_ms = self.clock.confirmed_ms() or 0  # nothing expires without a confirmed time
-        for start in range(0, len(rows), SLICE):
-            records += (Pin.from_wire(row).as_of(now_ms) for row in rows[start : start + SLICE])
-            green.sleep(0)
+        for pin in batch.parse():
+            records.append(pin.as_of(now_ms))
+            if not len(records) % SLICE:
+                green.sleep(0)
+        green.sleep(0)
         return records
 
     def is_too_far_ahead(self, pin: Pin) -> bool:
         """Return whether the stamp is so far in the future that `merge` skips the record."""
         return hlc.ms_of(pin.stamp) - self.now_ms() > hlc.MAX_AHEAD_MS
 
-    def publish(self, records: list[Pin], quorum: int | None = None, retries: bool = True) -> list[str]:
-        """Push records to every live member and merge them locally. Returns the ids of the nodes that stored them.
+    def publish(self, records: list[Pin], quorum: int | None = None, retries: bool = True) -> Published:
+        """Push records to every live member and merge them locally.
 
-        The result includes this node and excludes draining nodes, whose records leave with them. With a `quorum`, the
-        local merge happens once that many nodes, counting this one, have the records durably. The others get
+        With a `quorum`, that merge waits until so many nodes, counting this one, have them durably. The others get
         STRAGGLER_S more, and otherwise catch up by anti-entropy. If the quorum is not reached there is no local merge,
         so a failed write is visible only where it was accepted. With `retries`, a pin is sent again with a later stamp
         if an unknown tombstone, written by a clock ahead of ours, supersedes it. Records that no other node has taken
@@ -344,38 +332,41 @@ class ReplicatedCatalog(Worker):
         if self.catalog.is_full and None in self._lookup(records):
             raise errors.NoSpace(self.full_message())
         if live := [it for it in records if not it.removed]:
-            self.end_dead_links(live)
+            self._on_publish(live)
         for attempts_left in reversed(range(ATTEMPTS if retries else 1)):
             for pin in records:
                 self._clock.observe(pin.stamp, self.now_ms())
-            holders, tombstone = self._push(records, quorum, is_last=not attempts_left)
+            published, tombstone = self._push(records, quorum, is_last=not attempts_left)
             if not tombstone:
                 break
             records = [it if it.removed else it._replace(stamp=max(it.stamp, tombstone + 1)) for it in records]
         if removed := [it for it in records if it.removed]:
-            self.end_dead_links(removed)
-        return holders
+            self._on_publish(removed)
+        return published
 
-    def _push(self, records: list[Pin], quorum: int | None, is_last: bool) -> tuple[list[str], int]:
-        """Make one attempt to `publish`. Returns the holders, and the latest stamp of any superseding tombstone.
+    def _push(self, records: list[Pin], quorum: int | None, is_last: bool) -> tuple[Published, int]:
+        """Make one attempt to `publish`. Also returns the latest stamp of any superseding tombstone.
 
         Such a tombstone ends the attempt early, unless it is the last attempt.
         """
         holders: list[str] = []
-        tombstones = [0]
-        bodies = [wire.dump_json([pin.to_wire() for pin in batch]) for batch in pins.in_batches(records, BATCH)]
+        informed, doubts, tombstones = set[str](), set[bool](), [0]
+        batches = [PinBatch.of(batch) for batch in pins.in_batches(records, BATCH)]
 
         def push(peer: PeerClient) -> None:
             remote_stamp, rejection = 0, None
             try:
-                for body in bodies:
-                    response = send_pins(peer, body, PUSH_S)
+                for batch in batches:
+                    response = send_pins(peer, batch, PUSH_S)
                     # Send all batches: a member with no space for one record may have a tombstone for another.
                     remote_stamp, rejection = max(remote_stamp, response.outranked_by), response.rejection or rejection
+                    doubts.add(response.is_caller_dead)
                 if rejection is not None:
                     raise rejection
-                if not remote_stamp and not peer.member.drains:
-                    holders.append(peer.member.id)
+                if not remote_stamp:
+                    informed.add(peer.member.id)
+                    if not peer.member.drains:
+                        holders.append(peer.member.id)
             except errors.P2pfsError as error:
                 log.warning(
                     "%s did not take a catalog record; anti-entropy will deliver it: %s",
@@ -391,7 +382,7 @@ class ReplicatedCatalog(Worker):
         others = 0 if quorum is None else quorum - len(ours)
         _wait(pushes, PUSH_S, lambda: len(holders) >= others or (len(tombstones) > 1 and not is_last))
         if len(holders) < others:
-            return list(holders), max(tombstones)
+            return Published(frozenset(informed), list(holders), any(doubts)), max(tombstones)
         if len(self.merge(records)) < len(records):
             tombstones.append(self.outranking_stamp(records))  # a sync may have brought a tombstone in the meantime
         if self.count_rejected(records):
@@ -400,7 +391,7 @@ class ReplicatedCatalog(Worker):
         if not holders:
             self._tail.add_pins(records)
             self._tail.sync()
-        return ours + holders, max(tombstones)
+        return Published(frozenset({self._cluster.id, *informed}), ours + holders, any(doubts)), max(tombstones)
 
     # --- maintenance ---------------------------------------------------------------------------------
 

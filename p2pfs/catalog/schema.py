@@ -9,7 +9,7 @@ import sqlite3
 from pathlib import Path
 
 from p2pfs import errors
-from p2pfs.catalog.reserve import reserve_of, reserve_space
+from p2pfs.catalog.reserved_space import reserve_of, reserve_space
 from p2pfs.disks import layout
 from p2pfs.disks.datadir import sync_folder
 from p2pfs.disks.migrate.databases import add_pin_columns

@@ -12,7 +12,8 @@ from pathlib import Path
 
 from p2pfs.catalog.catalog import SYNCED_PREFIX
 from p2pfs.catalog.pins import CLOCK_SLACK_MS, PeerWatermarks
-from p2pfs.catalog.replicated_catalog import MAX_WATERMARKS, ReplicatedCatalog
+from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
+from p2pfs.catalog.verbs import MAX_WATERMARKS
 
 log = logging.getLogger(__name__)
 

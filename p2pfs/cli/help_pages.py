@@ -1,11 +1,13 @@
-"""Builds the help page of one command, with its examples and exit codes, for `help VERB` and `VERB --help`."""
+"""Implements `help` and `--help`, with each command's examples and exit codes, and `manual`."""
 
 from __future__ import annotations
 
 import re
 import textwrap
+from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.base import ini
 from p2pfs.cli import usage
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.usage import OVERVIEW, PROGRAM, USAGE
@@ -24,6 +26,7 @@ EXAMPLES = {
   p2pfs-cli get photos /tmp/                          download it as /tmp/photos
   p2pfs-cli get photos/2024/a.jpg                     download one file into the current directory
   p2pfs-cli get --update --delete photos ~/photos     synchronize ~/photos; fetch only the differences
+  p2pfs-cli get step-2000 --like=step-1000            fetch only what differs from a local file
   p2pfs-cli get s3://backups/2024/ photos             download a folder of a bucket
   p2pfs-cli get https://HOST/share/SECRET/            download from a share link, without a node
   p2pfs-cli get src.tar -o - | tar x                  pipe it into a program
@@ -225,6 +228,7 @@ EXIT_CODES = {
     "ledger": (1, "restore left conflicts, and lists them"),
 }
 """Exit codes that have a specific meaning for a command."""
+INDEX = "readme"
 
 
 def help_(call: Invocation) -> int:
@@ -278,3 +282,31 @@ def descriptions(verb: str) -> list[tuple[str, str]]:
         (name, textwrap.fill(re.sub(r"\n +", " ", text.strip()), 100, initial_indent=" " * 20).lstrip())
         for name, _, text in entries if name.split()[0] == verb
     ]
+
+
+def manual(call: Invocation) -> int:
+    """Show a page, in a pager on a terminal. It may be named as a link names it: `../S3.md#connect-a-client`."""
+    root = find_root()
+    pages = {it.stem.lower(): it for pattern in ("*.md", "docs/*/*.md", "docs/*.md") for it in root.glob(pattern)}
+    name = Path((call.options["PAGE"] or INDEX).partition("#")[0]).stem.lower()
+    if name not in pages:
+        raise errors.NotFound(f"the manual has no page {name[:40]!r}{ini.did_you_mean(name, sorted(pages))}")
+    text = pages[name].read_text("utf-8")
+    if name == INDEX:
+        text += f"\n`p2pfs-cli manual PAGE` shows a page. The folders docs/ and conf/ are in {root}.\n"
+    if call.output.is_json:
+        call.output.result({"page": name, "path": str(pages[name]), "text": text}, text)
+    else:
+        import pydoc  # slow to load
+
+        pydoc.pager(text)
+    return 0
+
+
+def find_root() -> Path:
+    """Return the checkout, or the installed folder with the same `docs` and `conf`. Raises NotFound."""
+    parents = Path(__file__).resolve().parents
+    for root in (parents[2], *(it / "share/doc/p2pfs" for it in parents)):
+        if (root / "docs/recover.py").is_file():
+            return root
+    raise errors.NotFound("the manual is missing from share/doc/p2pfs, which minimal systems leave out")

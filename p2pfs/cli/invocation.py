@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 MAX_REF_CHARS = 256 * 1024
+ABOUT_ONE_NODE = "disk", "doctor", "top"
+"""These commands combine a node's status with requests about that node, so all of theirs stay there."""
 ALARM_DELAY_S = 0.2
 """The alarm fires this long after the deadline, so that operations with their own timeout end cleanly first."""
 ALARM_REPEAT_S = 2.0
@@ -52,6 +54,7 @@ class Invocation:
             self._client = Client(
                 self.options["--node"], tls_dir=self.options["--tls-dir"], key_file=self.options["--key-file"],
                 passphrase=self._passphrase, cluster=self.options["--cluster"],
+                failover=not any(map(self.options.get, ABOUT_ONE_NODE)),
             )
         if self.timeout_s is not None:
             self._client.timeout_s = max(0.001, self._start_s + self.timeout_s - time.monotonic())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import io
 import json
 import os
@@ -16,7 +17,7 @@ from p2pfs import errors
 from p2pfs.base.terminal import message, printable
 
 if TYPE_CHECKING:
-    from p2pfs.client.answers import Progress
+    from p2pfs.protocol.verbs import Progress
 
 Report = TypeVar("Report")
 
@@ -112,12 +113,25 @@ class Output:
     @contextlib.contextmanager
     def progress(self, label: str) -> Iterator[Callable[[Progress], None] | None]:
         """Yield a callback that draws a bar with rate and time left, or None if progress is not shown."""
-        bar = Bar(label) if self._is_interactive else None
-        try:
-            yield None if bar is None else bar.show
-        finally:
-            if bar is not None:
+        with self.phases(label) as (show,):
+            yield show
+
+    @contextlib.contextmanager
+    def phases(self, *labels: str) -> Iterator[list[Callable[[Progress], None] | None]]:
+        """Like `progress`, with a callback for each label. One bar shows the phase that has reported last."""
+        bar = Bar(labels[0])
+
+        def show(label: str, progress: Progress) -> None:
+            nonlocal bar
+            if bar.label != label:
                 bar.close()
+                bar = Bar(label)
+            bar.show(progress)
+
+        try:
+            yield [functools.partial(show, label) if self._is_interactive else None for label in labels]
+        finally:
+            bar.close()
 
     @contextlib.contextmanager
     def steps(self, to_step: Callable[[Report], ProgressStep]) -> Iterator[Callable[[Report], None] | None]:

@@ -13,7 +13,7 @@ import os
 import signal
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any, cast
 
 from docopt import DocoptExit, docopt
@@ -34,7 +34,7 @@ COMMANDS = {
     "ledger": "commands.backup:ledger",
     "mirror": "commands.mirror:mirror",
     "disk": "commands.disk:disk",
-    "https": "commands.https:https",
+    "https": "commands.members_and_access:https",
     "share": "commands.share:share",
     "store": "commands.upload:store",
     "get": "commands.download:get",
@@ -43,7 +43,7 @@ COMMANDS = {
     "ls": "commands.ls:ls",
     "stat": "commands.pins:stat",
     "df": "commands.pins:df",
-    "explain": "commands.explain:explain",
+    "explain": "commands.pins:explain",
     "rm": "commands.pins:remove",
     "restore": "commands.pins:restore",
     "id": "commands.upload:id_",
@@ -64,14 +64,14 @@ COMMANDS = {
     "convert": "commands.maintenance:convert",
     "can-stop": "commands.maintenance:can_stop",
     "drain": "commands.maintenance:drain",
-    "forget": "commands.members_and_tokens:forget",
-    "grant": "commands.members_and_tokens:grant",
-    "invite": "commands.members_and_tokens:invite",
-    "token": "commands.members_and_tokens:token",
-    "web": "commands.members_and_tokens:web",
+    "forget": "commands.members_and_access:forget",
+    "grant": "commands.members_and_access:grant",
+    "invite": "commands.members_and_access:invite",
+    "token": "commands.members_and_access:token",
+    "web": "commands.members_and_access:web",
     "recovery-kit": "commands.backup:recovery_kit",
-    "completion": "completion.scripts:completion",
-    "manual": "manual:manual",
+    "completion": "commands.completion:completion",
+    "manual": "help_pages:manual",
     "help": "help_pages:help_",
 }
 """All commands. A test checks that the usage text names the same ones. Those with subcommands come first, because
@@ -79,9 +79,8 @@ subcommands have the names of other commands.
 """
 
 
-def main(argv: Sequence[str] | None = None) -> int:
+def main(words: list[str]) -> int:
     """Run one command and return its exit code, as listed by `p2pfs-cli help options`."""
-    words = list(sys.argv[1:] if argv is None else argv)
     signal.signal(signal.SIGTERM, _interrupt)
     open_stderr()
     output = Output(is_json="--json" in words, is_quiet=False)

@@ -35,9 +35,10 @@ Usage:
   p2pfs-cli [options] store [--encrypt | --passphrase | --convergent | --plain] [--name=NAME]
                             [--replicas=N] [--chunker=C] [--hash=H] [--dry-run] [--keep=N] [--expires=TIME]
                             [--preserve | --no-preserve] [--strict] [--one-file-system] [--no-sha256]
-                            [--parity=CODE] [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
+                            [--parity=CODE] [--like=REF] [--rehash] [--exclude=PATTERN]...
+                            [--exclude-from=FILE]... [--] PATH...
   p2pfs-cli [options] get [--output=PATH] [--force] [--update] [--delete] [--dry-run] [--use-umask]
-                          [--] REF [TARGET]
+                          [--like=REF] [--] REF [TARGET]
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
   p2pfs-cli [options] mount [--allow-other] [--cache=SIZE] [--] (REF DIR | DIR)
   p2pfs-cli [options] ls [--versions] [--recursive] [--sort=COLUMN] [--reverse] [--] [REF]
@@ -132,7 +133,7 @@ Verbs for content:
             prints `LINK  PATH`; the link contains the key, so keep it secret. Unreadable files, sockets
             and the like are skipped and reported; a .p2pfsignore file excludes more
   get       download and verify a file or directory; it appears complete or not at all. With --update,
-            synchronize an existing directory with REF and download only the differences
+            synchronize a directory or file with REF and download only the differences
   cat       write a file, or a range of it, to standard output
   mount     show a directory, a bucket or everything as a read-only file system, until Ctrl-C;
             each read then has the --timeout, by default 30s
@@ -189,7 +190,7 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   disk accept  use a disk that status calls failing as a sound one again, until it gives a new reason
   disk recover  read the disks of a dead member, mounted at PATHs on this node's machine, and copy the
             blocks that the cluster lacks; nothing is written to them
-  disk upgrade  let all nodes keep small blocks in packs, as new installations do. Older versions can then
+  disk upgrade  let all nodes append blocks to packs, as new installations do. Older versions can then
             no longer open their data
   recovery-kit  write this node's configuration, secret and keys to FILE, for p2pfs-node restore; it
             replaces only an earlier kit that has nothing more
@@ -250,7 +251,8 @@ Verbs for your shell:
 
 Options of all verbs:
   --node=ADDR        path of the node's control socket, or HOST:PORT with --tls-dir; defaults to
-                     $P2PFS_NODE, then to control.sock in the default data directory
+                     $P2PFS_NODE, then to control.sock in the default data directory. Of several
+                     HOST:PORT, separated by commas, the first that answers is used
   --tls-dir=DIR      directory with the client's cert.pem, key.pem and ca.pem, for HOST:PORT;
                      defaults to $P2PFS_TLS_DIR
   --cluster=NAME     take the node and TLS directory from [cluster NAME] in client.ini; defaults to
@@ -292,6 +294,9 @@ Options of some verbs:
   --one-file-system  skip file systems mounted below PATH
   --no-sha256        do not compute the name sha256:HEX, which requires hashing the holes of a sparse
                      file; the CID and verification are unaffected
+  --like=REF         send only the differences from this version; by default from the name's newest.
+                     For get, the path of a local file: fetch only the differences from it
+  --rehash           read every file, also those whose size, times and inode are as at the last store
   --strict           store nothing if any file has to be skipped
   --preserve         preserve modes and times; this changes the CIDs
   --no-preserve      do not preserve modes and times, regardless of client.ini
@@ -311,7 +316,7 @@ Options of some verbs:
   --skip-sync        promote the last complete state without asking the source, as when that is gone
   --discard-copy     delete all that a mirror has copied, although it is not promoted
   --incomplete       use what has arrived, even if the source never had just that state
-  --update           synchronize an existing directory with REF; files that are not in REF stay
+  --update           synchronize a directory or file with REF; files that are not in REF stay
   --delete           with --update, delete files that are not in REF, but none that its store left out
   --use-umask        create files as the umask allows, even if they were private or REF does not say
   --versions         list each version of a name with its date, including restorable removed ones;
@@ -377,6 +382,8 @@ REF, the name of something stored:
   [store]
   # yes: keep modes and times
   preserve = no
+  # for new names; by default the node's
+  chunker = fixed-1MiB
   # always or never
   encrypt = never
   # link, key-file, passphrase or convergent

@@ -7,8 +7,8 @@ import re
 from collections.abc import Callable
 
 from p2pfs import errors
+from p2pfs.admin.verbs import DOCUMENTS, MAX_DECLARATIONS, SETTINGS, Declaration
 from p2pfs.base import ini
-from p2pfs.buckets.declarations import DOCUMENTS, MAX_DECLARATIONS, SETTINGS, Declaration
 from p2pfs.formats.json_records import encode
 from p2pfs.protocol import wire
 

@@ -6,11 +6,11 @@ import os
 import shutil
 
 from p2pfs import errors
+from p2pfs.access.verbs import GRANT, GrantRequest
+from p2pfs.client.answers import Granted
 from p2pfs.client.part_files import local_errors
-from p2pfs.client.reports import Granted, Signed
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.formats.json_records import decode
 
 
 def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, folder: str) -> Granted:
@@ -27,8 +27,7 @@ def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, 
     try:
         key = certificates.new_key()
         request = certificates.make_csr(certificates.load_key(key)).decode("ascii")
-        options = {"name": name, "role": role, "seconds": seconds, "request": request}
-        signed = decode(Signed, calls.query(deadline, "GRANT", options))
+        signed = calls.call(deadline, GRANT, GrantRequest(name, role, seconds, request))
         with local_errors(folder):
             _write(os.path.join(folder, "key.pem"), key)
             _write(os.path.join(folder, "cert.pem"), signed.certificate.encode("ascii", "replace"))

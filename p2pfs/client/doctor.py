@@ -7,12 +7,12 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from p2pfs.admin.status_verbs import Facts, Status
 from p2pfs.client.client import Client
-from p2pfs.client.reports import Facts, Status
 from p2pfs.formats.json_records import encode
 from p2pfs.formats.problems import KIT_ADVICE
-from p2pfs.health.digest import digest
 from p2pfs.health.duplicate_members import RENAME_ADVICE
+from p2pfs.health.status_summary import digest
 from p2pfs.units import format_duration, format_size
 
 MAX_CLOCK_SKEW_S = 10.0
@@ -65,7 +65,7 @@ def findings(nodes: Sequence[Facts]) -> list[Finding]:
 def _check_format(nodes: Sequence[Facts]) -> Iterator[Finding]:
     older = [it.name for it in nodes if it.has_packs is False]
     if older and all(it.has_packs is not None for it in nodes):  # every member has responded
-        yield Finding("", f"each small block is a file on {', '.join(older)}, which costs time, space and inodes",
+        yield Finding("", f"blocks that could be packed get files on {', '.join(older)}, which costs time and inodes",
                       "once you no longer need a way back to the earlier version, run `p2pfs-cli disk upgrade`", False)
 
 
@@ -149,7 +149,7 @@ def _check_node(node: Facts) -> Iterator[Finding]:
     if node.state == "dead":
         yield Finding(node.name, "it is dead", "run `p2pfs-cli doctor` on that machine for the cause; "
                       "`p2pfs-cli forget` removes a permanently lost member")
-    elif node.error:
+    elif node.error and node.state != "away":
         yield Finding(node.name, f"it did not report its status: {node.error}", "run `p2pfs-cli doctor` on that host; "
                       "if the node answers there, open its port to the others")
     yield from _check_disk(node)

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import part_files
-from p2pfs.client.answers import Entry, OnProgress, Stat
 from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download import get as download_get
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, parse_attrs, saving
@@ -19,13 +18,14 @@ from p2pfs.client.download.partial_directory import is_unfinished
 from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.tally import Tally
 from p2pfs.formats.crypt import directory_index
 from p2pfs.formats.crypt.directory_index import IndexRow
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 from p2pfs.formats.crypt.links import EncryptedLink
 from p2pfs.formats.crypt.notes import unseal
-from p2pfs.formats.json_records import decode
 from p2pfs.local.origin import Origin
+from p2pfs.pins.verbs import STAT, ByRef, Entry, Stat
 
 if TYPE_CHECKING:
     from p2pfs.client.download.update_directory import Updated
@@ -93,7 +93,7 @@ class EncryptedRef:
             return info._replace(entries=sum(depth == 0 and row.kind != "leave" for depth, row in self.rows_inside()))
         return info
 
-    def ls(self, recursive: bool = False) -> Generator[Entry, None, bytes]:
+    def ls(self, recursive: bool = False) -> Generator[Entry, None, None]:
         """Yield the entries of a directory. Raises UsageError if the link does not refer to a directory."""
         self._resolve_as("directory", ", not a directory")
         path: list[str] = []
@@ -106,66 +106,66 @@ class EncryptedRef:
                 yield Entry(
                     "/".join(path), self.link.cid, row.type, size, str(link), mode=attrs.mode, mtime=_listed_time(attrs)
                 )
-        return b""
 
-    def get(self, path: str | None, options: GetOptions, progress: OnProgress | None) -> str:
+    def get(self, path: str | None, options: GetOptions, tally: Tally) -> str:
         """Download and decrypt the content, publish it atomically, and return its local path."""
         target = self.resolve()
         info = self._describe_root()
         dest = download_get.choose_target(self._full_ref, info, path, self._part_key)
         with part_files.local_errors(target=dest):
             if target.type == "directory" and is_unfinished(dest, self._part_key):
-                return self.update(dest, options._replace(only_adds=True), progress).path
+                return self.update(dest, options._replace(only_adds=True), tally).path
             part_files.check_target(dest, target.type, options.force)
             if target.type == "directory":
-                self._get_directory(target, info, dest, options, progress)
+                self._get_directory(target, info, dest, options, tally)
             elif target.type == "symlink":
                 download_get.get_symlink(info._replace(target=target.symlink), dest, options.force, target.attrs)
             else:
-                self._get_file(target, dest, options, progress)
+                self._get_file(target, dest, options, tally)
         return dest
 
-    def update(self, path: str | None, options: GetOptions, progress: OnProgress | None) -> Updated:
+    def update(self, path: str | None, options: GetOptions, tally: Tally) -> Updated:
         """Synchronize a local directory with the encrypted one."""
-        from p2pfs.client.download.update_directory import EncryptedDirUpdate, Updated, should_update
+        from p2pfs.client.download.encrypted_dir import EncryptedDirUpdate
+        from p2pfs.client.download.update_directory import Updated, should_update
 
         target = self._resolve_as("directory", "; only directories are updated")
         info = self._describe_root()
         dest = path or part_files.name_for(self._full_ref, info.cid, info.pins)
         if should_update(dest, options):
-            update = EncryptedDirUpdate(self._calls, self._deadline, progress, None, target.key, self.link.path)
+            update = EncryptedDirUpdate(self._calls, self._deadline, tally, None, target.key, self.link.path)
             origin = self._origin(target, options)
             return update.update(self.link.cid, dest, self._part_key, origin, options, target.attrs)
         dest = dest.rstrip("/")
         part_files.check_target(dest, "directory", force=False)
-        return Updated(dest, self._get_directory(target, info, dest, options, progress), 0, 0, 0, 0)
+        return Updated(dest, self._get_directory(target, info, dest, options, tally), 0, 0, 0, 0)
 
     def compare(self, path: str) -> list[Change]:
         """Return the changes that would make a local directory or file equal to the encrypted one."""
         from p2pfs.client.download import compare
-        from p2pfs.client.download.update_directory import EncryptedDirUpdate
+        from p2pfs.client.download.encrypted_dir import EncryptedDirUpdate
 
         target = self.resolve()
         compare.check_same_type(target.type, path)
         if target.type == "directory":
-            update = EncryptedDirUpdate(self._calls, self._deadline, None, None, target.key, self.link.path)
+            tally = Tally(self._deadline)
+            update = EncryptedDirUpdate(self._calls, self._deadline, tally, None, target.key, self.link.path)
             return update.compare(self.link.cid, path)
         return compare.compare_encrypted(self._calls, self.open_file(), path, self._deadline)
 
-    def _get_directory(
-        self, target: LinkTarget, info: Stat, dest: str, options: GetOptions, progress: OnProgress | None
-    ) -> int:
+    def _get_directory(self, target: LinkTarget, info: Stat, dest: str, options: GetOptions, tally: Tally) -> int:
         from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
 
-        download = EncryptedDirDownload(self._calls, self._deadline, progress, info.bytes, target.key, self.link.path)
+        download = EncryptedDirDownload(self._calls, self._deadline, tally, info.bytes, target.key, self.link.path)
         origin = self._origin(target, options)
         return download.download(self.link.cid, dest, self._part_key, origin, target.attrs, self._total_size())
 
-    def _get_file(self, target: LinkTarget, dest: str, options: GetOptions, progress: OnProgress | None) -> None:
+    def _get_file(self, target: LinkTarget, dest: str, options: GetOptions, tally: Tally) -> None:
         file = self._file(target)
         with saving(dest, self._part_key, self._origin(target, options), target.attrs, options.force) as fd:
             part_files.check_space(part_files.part_path(dest, self._part_key), dest, file.size)
-            decrypt.read_into(self._calls, file, fd, self._deadline, progress)
+            tally.size = file.size
+            decrypt.read_into(self._calls, file, fd, self._deadline, tally.add)
 
     def _origin(self, target: LinkTarget, options: GetOptions) -> Origin:
         root, path = self.link.cid, [os.fsencode(it) for it in self.link.path]
@@ -175,7 +175,7 @@ class EncryptedRef:
     # --- link resolution -----------------------------------------------------------------------------
 
     def _stat(self, node_ref: str) -> Stat:
-        return decode(Stat, self._calls.object(self._deadline, "STAT", node_ref))
+        return self._calls.call(self._deadline, STAT, ByRef(node_ref))
 
     def _describe_root(self) -> Stat:
         return download_get.describe(self._calls, str(self.link.cid), self._deadline)[0]

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.base.secret_files import is_mounted_secret
+from p2pfs.base.secret_permissions import is_mounted_secret
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.settings import KEY_SOURCES, MAX_BYTES, Settings, read_settings
 

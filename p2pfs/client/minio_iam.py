@@ -6,7 +6,7 @@ request; this judges all at once, and errs towards less. An Allow counts only wh
 wherever it might.
 
 The tables say what MinIO requires for the requests that each role permits (`gateway/s3/operations.py` and
-`gateway/s3/auth/key_limits.py`). `tests/cluster/access/test_key_import_minio.py` compares the two servers.
+`gateway/s3/authorization.py`). `tests/cluster/access/test_key_import_minio.py` compares the two servers.
 """
 
 from __future__ import annotations

@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 from p2pfs import errors
-from p2pfs.client.parity_answers import Parity, Stripes, Survives
-from p2pfs.content.stripes.rules import counts
-from p2pfs.content.stripes.rules.survival import Survival
 from p2pfs.formats.redundancy import Coding, Redundancy
+from p2pfs.formats.stripes.status_records import StripeCounts
+from p2pfs.health import stripe_health
+from p2pfs.health.verbs import Parity
 
 
-def survives_text(survives: Survives) -> str:
-    """Say what some content survives: "it survives the loss of any 2 nodes"."""
-    return counts.survival_text(Survival(*survives))
-
-
-def stripes_text(stripes: Stripes | None) -> str:
+def stripes_text(stripes: StripeCounts | None) -> str:
     """Say what the stripes cost and survive. The result is empty if there are none."""
     if stripes is None or stripes.survival is None:
         return ""
-    return counts.summary(counts.StripeCounts(*stripes[:-1], survival=Survival(*stripes.survival)))
+    return stripe_health.summary(stripes)
 
 
 def parity_text(parity: Parity) -> str:
@@ -27,7 +22,7 @@ def parity_text(parity: Parity) -> str:
         return f"{parity.code} is configured, but not possible now"
     return (
         f"{parity.code}: new large content takes {Redundancy.parse(parity.code).overhead:.3g} times its size, and "
-        f"survives {Survival(*parity.survives).text}"
+        f"survives {parity.survives.text}"
     )
 
 

@@ -327,3 +327,13 @@ def write_private(target: str, data: bytes, force: bool) -> None:
             file.write(data)
         os.fsync(fd)
         publish(part, target, force)
+
+
+@contextlib.contextmanager
+def closing_fd(fd: int | None) -> Iterator[int | None]:
+    """Yield a descriptor, if there is one, and close it afterwards."""
+    try:
+        yield fd
+    finally:
+        if fd is not None:
+            os.close(fd)

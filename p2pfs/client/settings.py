@@ -1,4 +1,4 @@
-"""Reads the user's client settings from client.ini."""
+"""Reads the user's client.ini, and chooses the node. Arguments override the environment, which overrides that file."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from p2pfs import errors
+from p2pfs.client.rpc.connection_pool import default_address, is_socket_path
 
 KEY_SOURCES = ("link", "key-file", "passphrase", "convergent")
 """The possible sources of an encryption key."""
@@ -26,7 +27,7 @@ class NodeLocation(NamedTuple):
     """A node's address and the credentials for reaching it."""
 
     node: str = ""
-    """Path of a control socket, or HOST:PORT. Empty if unset."""
+    """Path of a control socket, or one or several HOST:PORT. Empty if unset."""
     tls_dir: str | None = None
     """Directory with the client's certificates, for HOST:PORT."""
 
@@ -42,6 +43,8 @@ class Settings(NamedTuple):
     """The key file, for storing and reading."""
     preserve: bool = False
     """Whether to store modes and times."""
+    chunker: str | None = None
+    """The chunker for names that have none yet. None leaves it to the node."""
     client: NodeLocation = NodeLocation()
     """The default node."""
     clusters: Mapping[str, NodeLocation] = MappingProxyType({})
@@ -69,6 +72,7 @@ def read_settings(path: str | None = None) -> Settings:
 
 def _parse(data: bytes, path: str) -> Settings:
     from p2pfs.base import ini  # imported late, since few users have the file
+    from p2pfs.formats.ipld.import_profile import CHUNKERS
 
     def read_local_path(text: str) -> str | None:
         return ini.read_path(text) if text else None
@@ -79,6 +83,7 @@ def _parse(data: bytes, path: str) -> Settings:
         "key": _one_of(*KEY_SOURCES),
         "key_file": read_local_path,
         "preserve": _read_bool,
+        "chunker": _one_of(*CHUNKERS),
     }
     schema = {"client": location_keys, "cluster NAME": location_keys, "store": store_keys}
     sections: dict[str, dict[str, Any]] = {}
@@ -97,7 +102,6 @@ def _parse(data: bytes, path: str) -> Settings:
 
 def _read_node(text: str) -> str:
     from p2pfs.base import ini
-    from p2pfs.client.rpc.connection_pool import is_socket_path
 
     return ini.read_path(text) if text and is_socket_path(text) else text
 
@@ -111,8 +115,55 @@ def _read_bool(text: str) -> bool:
 
 def _one_of(*words: str) -> Callable[[str], str]:
     def read(text: str) -> str:
-        if text.lower() not in words:
+        if (word := next((it for it in words if it.lower() == text.lower()), None)) is None:
             raise errors.UsageError(f"{text[:40]!r} is not allowed; give {' or '.join(words)}")
-        return text.lower()
+        return word
 
     return read
+
+
+def find(given: NodeLocation, cluster: str | None, read: Callable[[], Settings]) -> NodeLocation:
+    """Take the node and the TLS directory each from the first source that sets it. `read` loads client.ini on demand.
+
+    Raises UsageError if the cluster is not in client.ini, or one source sets both a node and a cluster. Also raises
+    ConfigError.
+    """
+    def from_environment() -> NodeLocation:
+        node, tls_dir, cluster = (
+            os.environ.get(f"P2PFS_{name}", "").strip() for name in ("NODE", "TLS_DIR", "CLUSTER")
+        )
+        return _resolve_source(
+            NodeLocation(node, tls_dir or None), cluster, ("$P2PFS_NODE", "$P2PFS_CLUSTER"), read
+        )
+
+    def from_settings() -> NodeLocation:
+        # An unreadable file belongs to another user (sudo keeps HOME), so ignore it.
+        return read().client if os.access(settings_path(), os.R_OK) else NodeLocation()
+
+    location = _resolve_source(given, cluster, ("--node", "--cluster"), read)
+    for source in (from_environment, from_settings, lambda: NodeLocation(default_address())):
+        if location.node and (location.tls_dir or is_socket_path(location.node)):
+            break
+        fallback = source()
+        location = NodeLocation(location.node or fallback.node, location.tls_dir or fallback.tls_dir)
+    return location
+
+
+def _resolve_source(
+    given: NodeLocation, cluster: str | None, names: tuple[str, str], read: Callable[[], Settings]
+) -> NodeLocation:
+    """Resolve one source, which gives either a node or a cluster name."""
+    if not cluster:
+        return given
+    if given.node:
+        raise errors.UsageError(f"{names[0]} and {names[1]} both select a node; give only one")
+    clusters = read().clusters
+    if cluster not in clusters:
+        from p2pfs.base import ini
+
+        hint = ini.did_you_mean(cluster, clusters) if clusters else ", nor any other"
+        raise errors.UsageError(f"{names[1]}: {settings_path()} has no [cluster {cluster}]{hint}")
+    location = clusters[cluster]
+    if not location.node:  # falling back to the next source would select another cluster
+        raise errors.ConfigError(f"{settings_path()}: [cluster {cluster}] does not set node")
+    return NodeLocation(location.node, given.tls_dir or location.tls_dir)

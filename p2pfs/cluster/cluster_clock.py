@@ -130,7 +130,11 @@ class ClusterClock(Worker):
     def _members(self) -> tuple[int, set[str]]:
         cluster = self._cluster
         # A node whose seeds have not answered yet is not alone.
-        return 2 if cluster.is_undiscovered else cluster.size, {peer.member.id for peer in cluster.live_peers()}
+        return 2 if cluster.is_undiscovered else self._voices(), {peer.member.id for peer in cluster.live_peers()}
+
+    def _voices(self) -> int:
+        """Return the number of members of whose clocks a majority must agree."""
+        return self._cluster.size - len(self._cluster.away)
 
     def _tick(self) -> green.Pause:
         members = self._members()
@@ -145,7 +149,7 @@ class ClusterClock(Worker):
         members, was_confirmed = self._members(), self._time.is_confirmed
         offsets = self._read_peers()
         uptime_ms, wall_ms = self._uptime_ms(), _wall_ms()
-        self._time.observe(uptime_ms, wall_ms, offsets, max(members[0], self._cluster.size))
+        self._time.observe(uptime_ms, wall_ms, offsets, max(members[0], self._voices()))
         self._polled_at, self._polled, self._own_offset = time.monotonic(), members, wall_ms - uptime_ms
         previous, self._now_offset = self._now_offset, self.now_ms() - uptime_ms
         if self._now_offset < previous - PRECISION_MS:

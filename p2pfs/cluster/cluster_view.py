@@ -6,6 +6,7 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Generic, TypeVar
 
@@ -14,22 +15,33 @@ from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.cluster.peer_registry import Peers
 from p2pfs.cluster.swim.member import STATES, Member
 from p2pfs.cluster.swim.membership import Membership
+from p2pfs.cluster.verbs import REVERSE, Reversal
+from p2pfs.config.options import RepairSection
 from p2pfs.disks.age_clock import since_boot_s
-from p2pfs.formats.placement import Candidate, Placement, copies_on_member
+from p2pfs.formats.placement import Placement, copies_on_member
+from p2pfs.net.framed_socket import Stream
+from p2pfs.net.handler_session import REPLIED, Replied, Session, handles
+from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import Verb
 
 REPORT_TTL_S = 120.0
 """How long a member's report on its connectivity to this node stays valid. Every probe repeats the report."""
 QUERY_TIMEOUT_S = 2.0
+CATCH_UP_S = 24 * 3600.0
+"""A member that goes away within this time after the loss of another gives up its shards until it returns."""
 
 T = TypeVar("T")
+
+checked_life: ContextVar[int] = ContextVar("checked_life")
+"""While a greenlet commits an upload: the `Cluster.life` in which it last checked the upload's blocks."""
 
 
 class DiskLosses:
     """Notices that a disk of any member has gone, so that running writes can check their blocks. Takes no I/O."""
 
-    def __init__(self) -> None:
-        self.own_disks: Callable[[], set[str]] = set
-        """Returns the IDs of this node's readable disks. What it gossips about them is a moment old."""
+    def __init__(self, own_disks: Callable[[], set[str]]) -> None:
+        """`own_disks` returns the IDs of this node's readable disks. What it gossips about them is a moment old."""
+        self._own_disks = own_disks
         self._own: set[str] = set()
         self._working: dict[str, int] = {}
         self._noticed_at = -math.inf
@@ -42,7 +54,7 @@ class DiskLosses:
         self._observe_own()
 
     def _observe_own(self) -> None:
-        before, self._own = self._own, self.own_disks()
+        before, self._own = self._own, self._own_disks()
         if before - self._own:
             self._noticed_at = since_boot_s()
 
@@ -64,21 +76,28 @@ class Cluster:
     """This node's current view of the cluster. `changed` must be called whenever a membership row changes."""
 
     def __init__(
-        self, membership: Membership, peers: Peers, out_after_s: float, has_seeds: bool = False
+        self, membership: Membership, peers: Peers, repair: Callable[[], RepairSection], has_seeds: bool = False,
+        own_disks: Callable[[], set[str]] = set, on_change: Callable[[], None] = lambda: None,
     ) -> None:
-        """`has_seeds` means that seeds are configured, so this node is not alone."""
+        """`has_seeds` means that seeds are configured, so this node is not alone. `own_disks` is for `DiskLosses`.
+
+        `on_change` is called when shard ownership, reachability or a peer's disks change, and when this disk fails or
+        recovers. The first placement is no change.
+        """
         self.membership = membership
         self.peers = peers
-        self.out_after_s = out_after_s
+        self._repair = repair
         self.has_seeds = has_seeds
         self.expected_size = 1
         """`[cluster] bootstrap_expect`."""
         self.id = membership.me.id
         self._placement: Placement | None = None
         self._ranks: dict[int, tuple[str, ...]] = {}
-        self._inputs: tuple[tuple[Candidate, ...], tuple[str, ...], bool, dict[str, int]] = ((), (), False, {})
+        self._inputs: tuple[object, ...] = ()
         self.unreached: dict[str, Member] = {}
         """Members that can reach this node but that it cannot reach, keyed by ID."""
+        self.away: frozenset[str] = frozenset()
+        """The IDs of the optional members that are dead, and are expected back. Native threads may read it."""
         self._unreached_by: dict[str, float] = {}
         self._reverse_clients: dict[str, float] = {}
         self.has_gossiped = False
@@ -89,34 +108,41 @@ class Cluster:
         """Whether this node once had peers but has lost its list of them."""
         self.is_drain_resumed = membership.me.drains
         """Whether this node was draining when it started, and has had no request about that since."""
-        self.on_change: Callable[[], None] | None = None
-        """Called when shard ownership, reachability or a peer's disks change, and when this disk fails or recovers."""
+        self.on_change = on_change
         self.changes = green.Signal()
-        """Notified with `on_change`, and when a member's state or incarnation changes."""
-        self._states: list[tuple[str, str, int]] = []
-        self.disk_losses = DiskLosses()
+        """Notified with `on_change`, when a member's state, incarnation or disks change, and for `reverse_clients`."""
+        self._states: list[tuple[str, str, int, int]] = []
+        self.disk_losses = DiskLosses(own_disks)
         self.disk_counts: dict[str, int] = {}
         """`Member.all_disks` of those that are not draining, including dead ones. Native threads may read it."""
 
     def changed(self) -> None:
         """Recompute the state derived from the membership table, where it has changed."""
-        candidates = tuple(sorted(self.membership.placement_candidates(time.monotonic(), self.out_after_s)))
+        now = time.monotonic()
+        away_since = self._away_since(now)
+        self.away = frozenset(away_since)
+        # Those that had no time to take over their share of a lost member must not hold up its repair.
+        caught_up_at = self.membership.last_loss(now, self.out_after) + CATCH_UP_S
+        candidates = tuple(sorted(
+            it for it in self.membership.placement_candidates(now, self.out_after)
+            if away_since.get(it.id, math.inf) >= caught_up_at
+        ))
         self.unreached = {member.id: member for member in self.membership.unreached()}
         reachable = tuple(sorted(member.id for member in self.members() if self.is_reachable(member)))
         # A peer's disk may have had replicas that stood in for a full owner. That peer does not miss them.
         disks = {member.id: member.disks for member in self.members() if member.id != self.id}
-        inputs = (candidates, reachable, self.has_disk_fault, disks)
+        inputs = (candidates, reachable, self.has_disk_fault, disks, self.away)
         self.disk_counts = {it.id: it.all_disks for it in self.members() if not it.drains}
         self.disk_losses.observe(self.membership.members())
-        states = [(it.id, it.state, it.incarnation) for it in self.membership.snapshot()]
+        states = [(it.id, it.state, it.incarnation, it.all_disks) for it in self.membership.snapshot()]
         if (inputs, states) != (self._inputs, self._states):
             self._states = states
             self.changes.notify()
         if inputs != self._inputs:
-            self._inputs = inputs
+            self._inputs, is_first = inputs, self._placement is None
             self._placement = Placement(candidates)
             self._ranks = {}
-            if self.on_change:
+            if not is_first:
                 self.on_change()
         counts = dict.fromkeys(STATES, 0)
         for member in self.members():
@@ -124,12 +150,30 @@ class Cluster:
         for state, count in counts.items():
             metrics.MEMBERS.labels(state).set(count)
 
+    def _away_since(self, now: float) -> dict[str, float]:
+        return {
+            member.id: since for member, since, *_ in self.membership.known()
+            if member.state == "dead" and self.is_optional(member) and not member.drains
+            and now - since < self.out_after(member)
+        }
+
+    def out_after(self, member: Member) -> float:
+        """Return for how many seconds a dead member keeps its shards."""
+        repair = self._repair()
+        return repair.part_time_out_after if self.is_optional(member) else repair.out_after
+
+    def is_optional(self, member: Member) -> bool:
+        """Return whether nothing may depend on a member: it is part-time, and some other is not."""
+        return member.is_part_time and not all(it.is_part_time for it in self.membership.members())
+
     def is_reachable(self, member: Member) -> bool:
         """Return whether a member is up, and this node can connect to it."""
         return member.is_reachable and member.id not in self.unreached
 
     def record_reachability(self, id: str, is_unreached: bool, uses_reverse: bool) -> None:
         """Record whether a member can connect to this node, and whether it depends on reverse dialing."""
+        if uses_reverse and self._reverse_clients.get(id, -math.inf) <= time.monotonic() - REPORT_TTL_S:
+            self.changes.notify()
         for reports, is_reported in ((self._unreached_by, is_unreached), (self._reverse_clients, uses_reverse)):
             if is_reported:
                 reports[id] = time.monotonic()
@@ -188,13 +232,40 @@ class Cluster:
         is_waiting = self.is_undiscovered and (self.has_lost_members or not self.has_no_seed_answered)
         return "it has met no other member yet; check [cluster] seeds" if is_waiting else ""
 
+    def reachable_ids(self) -> set[str]:
+        """Return the IDs of this node and of `live_peers`."""
+        return {it.id for it in self.membership.members() if self.is_reachable(it)} | {self.id}
+
+    def is_dead(self, id: str) -> bool:
+        """Return whether this node lists a member as dead."""
+        return (member := self.membership.get(id)) is not None and member.state == "dead"
+
+    @property
+    def life(self) -> int:
+        """Changes when this node may have been taken for dead. Others may have collected garbage without it."""
+        return self.membership.revivals
+
+    def essential_members(self) -> list[Member]:
+        """Return the members that are not optional."""
+        return [it for it in self.members() if not self.is_optional(it)]
+
     def dead_members(self) -> list[Member]:
-        """Return the members that are dead but not forgotten."""
+        """Return the members that are dead but not forgotten, including those that are only away."""
         return [member for member in self.members() if member.state == "dead"]
 
+    def missing_members(self) -> list[Member]:
+        """Return the dead members whose absence is a problem."""
+        return [it for it in self.dead_members() if it.id not in self.away]
+
     def down_members(self) -> list[Member]:
-        """Return the dead members and those whose disk has failed. The placement may lack them, but they may return."""
-        return [it for it in self.members() if it.state == "dead" or (it.fault and not it.drains)]
+        """Return the members that the placement lacks for now, or soon may: dead ones, and those whose disk failed."""
+        members = (it for it in self.members() if it.id not in self.away or it.id not in self.order(0))
+        return [it for it in members if it.state == "dead" or (it.fault and not it.drains)]
+
+    @property
+    def is_rebuilding_for_absent(self) -> bool:
+        """Whether others have taken over the shards of a dead member, which may still return."""
+        return any(not it.drains and it.id not in self.order(0) for it in self.dead_members())
 
     @property
     def may_hide_blocks(self) -> bool:
@@ -212,9 +283,24 @@ class Cluster:
         member = self.membership.get(id)
         return member.name if member else id
 
+    @property
+    def name(self) -> str:
+        """This node's name."""
+        return self.membership.me.name
+
     def peer(self, id: str) -> PeerClient:
         """Return the `Peer` for a member. Raises NotFound."""
         return self.peers.get(self.member(id))
+
+    @handles(REVERSE)
+    def _accept_reverse(self, session: Session, _: None) -> Reversal | Replied:
+        """Respond when this node needs the connection for its requests to the caller, or after a timeout."""
+        def reverse() -> Stream:
+            session.reply(wire.encode_body(Reversal(is_taken=True)))
+            return session.reverse()
+
+        session.is_reversed = True
+        return REPLIED if self.peer(session.member_id).reverse.offer(reverse) else Reversal(is_taken=False)
 
     def live_peers(self) -> list[PeerClient]:
         """Return all other members that are believed to be reachable."""
@@ -244,14 +330,11 @@ class Cluster:
             group.join(timeout_s)
         return responses
 
-    def query_peers(
-        self, parse: Callable[[bytes], T], *request: str, ids: Iterable[str] | None = None
-    ) -> PeerResponses[T]:
-        """Use `ask_peers` for a quick request, given as its verb and arguments. Waits at most QUERY_TIMEOUT_S."""
+    def query_peers(self, verb: Verb[None, T], ids: Iterable[str] | None = None) -> PeerResponses[T]:
+        """Use `ask_peers` for a quick request. Waits at most QUERY_TIMEOUT_S."""
         wait_s = QUERY_TIMEOUT_S
         return self.ask_peers(
-            lambda peer: parse(peer.call("probe", lambda it: it.request(*request, first_byte_s=wait_s), wait_s)),
-            wait_s, ids,
+            lambda peer: peer.call("probe", lambda it: it.call(verb, None, wait_s), wait_s), wait_s, ids
         )
 
     @property
@@ -268,16 +351,23 @@ class Cluster:
 
     def cap_replicas(self, replicas: int) -> int:
         """Cap a replica count at the number of members that may own a shard, including dead ones until `out_after`."""
-        return max(1, min(replicas, len(self._inputs[0])))
+        return max(1, min(replicas, len(self._placement.candidates) if self._placement else 0))
 
-    def quorum(self, replicas: int) -> int:
-        """Cap a write quorum at the number of members that are not draining, including dead ones until `forget`.
+    def cap_by_members(self, replicas: int) -> int:
+        """Cap a replica count at the number of members that are not draining, including dead ones until `forget`.
 
         There is no cap while a node with seeds knows no other member, because the cluster's size is still unknown.
         """
         if self.is_undiscovered:
             return replicas
         return max(1, min(replicas, sum(not member.drains for member in self.members())))
+
+    def quorum(self, replicas: int) -> int:
+        """Cap a write quorum in the same way. On a node that is always on, no write depends on an optional member."""
+        quorum = self.cap_by_members(replicas)
+        if self.is_undiscovered or self.membership.me.is_part_time:
+            return quorum
+        return max(1, min(quorum, sum(not it.drains and not it.is_part_time for it in self.membership.members())))
 
     def order(self, shard: int) -> tuple[str, ...]:
         """Return all members that may own a shard in rank order, including dead ones until `out_after`."""

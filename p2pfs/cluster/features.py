@@ -28,6 +28,10 @@ class Feature(enum.Enum):
     FINISHED_ROUNDS = "recording that a mirror's round has finished", (0, 10)
     VERIFIED_REMOVALS = "verifying copies for a member", (0, 10)
     RECALL = "logouts and the recall of leases", (0, 10)
+    INFORMED_HOLDERS = "the check that lets members collect garbage while others are away", (0, 10)
+    PART_TIME = "members that are not always on", (0, 10)
+    CURRENT_VERBS = "PUTBLOCKS, GETBLOCKS and today's names of verbs", (0, 10)
+    """`cluster/former_block_verbs.py`, `Verb.former_name` and `Connection.has_current_verbs` go with this row."""
 
     def __init__(self, title: str, since: tuple[int, int]) -> None:
         self.since = since

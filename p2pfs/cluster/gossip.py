@@ -17,13 +17,14 @@ from p2pfs.cluster.cluster_view import QUERY_TIMEOUT_S, Cluster
 from p2pfs.cluster.features import too_old_message
 from p2pfs.cluster.peer_client import CONNECT_S, HANDSHAKE_S, PeerClient
 from p2pfs.cluster.seeds import SeedDiscovery
-from p2pfs.cluster.swim import revocation
-from p2pfs.cluster.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_from_wire, gossip_to_wire
-from p2pfs.cluster.swim.membership import TICK_S, MemberChange
+from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.swim.membership import TICK_S
+from p2pfs.cluster.swim.table import MemberChange
+from p2pfs.cluster.verbs import MEMBERS, PING, PINGREQ, Table, Target, Updates
 from p2pfs.formats import placement
 from p2pfs.formats.problems import Advice, Problem
 from p2pfs.net.client_connection import Connection
-from p2pfs.protocol import wire
+from p2pfs.net.handler_session import Session, handles
 from p2pfs.worker import Worker
 
 CONCURRENT_CHECKS = 4
@@ -63,7 +64,7 @@ class Gossip(Worker):
         self._on_revoke = on_revoke
         self._releases = cluster.peers.releases
         self._duplicate_check = DuplicateIdCheck(cluster, self._group, on_duplicate)
-        self._seed_discovery = SeedDiscovery(cluster, seeds, self.encode_table, self.receive_table)
+        self._seed_discovery = SeedDiscovery(cluster, seeds, self._own_table, self.receive_table)
         self._confirmations = green.Group("confirmations")
         self._merge_lock = green.Semaphore(1)
         self._skew_logged_at = -math.inf
@@ -77,13 +78,12 @@ class Gossip(Worker):
         self._group.loop("tick", self._tick, wakes_on=changes)
         self._group.loop("probe", self._probe_next, wakes_on=changes)
         self._group.loop("seeds", self._seed_discovery.discover, wakes_on=[*changes, self._seed_discovery.new_seeds])
-        self._group.loop("out-after", self._refresh_placement, PLACEMENT_INTERVAL_S)
+        self._group.loop("out-after", self._refresh_placement, PLACEMENT_INTERVAL_S, changes)
 
     def set_seeds(self, seeds: tuple[str, ...]) -> None:
-        """Replace the configured seeds, and contact them immediately."""
+        """Replace the configured seeds, and have them contacted without the backoff."""
         self.cluster.has_seeds = bool(seeds)
         self._seed_discovery.set_seeds(seeds)
-        self._group.spawn("new-seeds", self._seed_discovery.discover)
 
     def stop(self) -> None:
         """Stop without announcing it, because a restarting node has not left. The others notice by probing."""
@@ -97,30 +97,47 @@ class Gossip(Worker):
 
     # --- membership messages -------------------------------------------------------------------------
 
-    def receive(self, body: bytes, sender_id: str, max_rows: int = MAX_BROADCASTS) -> Member:
-        """Merge the rows of a PING or MEMBERS request or response, and return the sender's own row.
+    @handles(PING)
+    def _answer_probe(self, session: Session, updates: Updates) -> Updates:
+        self.receive(updates, session.member_id)
+        return self._updates_for(updates.sender)
 
-        `sender_id` is the ID that TLS authenticated. Raises ProtocolError, IdentityRefused.
+    @handles(PINGREQ)
+    def _probe_for_caller(self, session: Session, target: Target) -> None:
+        peer = self.cluster.peer(target.id)
+        try:
+            self.ping(peer, self.cluster.membership.probe_timeout_s)
+        except errors.P2pfsError as error:
+            # Do not pass the target's error on unchanged: the caller would take it for a fault of this node.
+            raise errors.NotFound(f"no answer: {error}") from None
+
+    @handles(MEMBERS)
+    def _exchange_tables(self, session: Session, table: Table) -> Table:
+        self.receive_table(table, session.member_id)
+        return self._own_table()
+
+    def receive(self, message: Table, sender_id: str) -> None:
+        """Merge a request or response. `sender_id` is the ID that TLS authenticated.
+
+        Raises ProtocolError, IdentityRefused.
         """
-        message = wire.parse_json(body, dict)
-        sender, rows = gossip_from_wire(message, max_rows)
+        sender, rows = message.sender, message.rows
         if sender.id != sender_id:
             raise errors.IdentityRefused(f"{sender_id} claims to be {sender.id}")
         self._releases.check_sender(sender)
-        self._receive_revoked(revocation.from_wire(message))
+        self._receive_revoked(list(message.revoked))
         self._merge([sender], sender_id)
         for start in range(0, len(rows), MERGE_BATCH):
             self._merge(rows[start : start + MERGE_BATCH], sender_id)
             green.sleep(0)
         self.cluster.has_gossiped = True
-        if (is_unreached := message.get("unreached")) is not None:
-            self.cluster.record_reachability(sender.id, is_unreached is True, message.get("borrows") is True)
-        return sender
+        if message.unreached is not None:
+            self.cluster.record_reachability(sender.id, message.unreached, bool(message.borrows))
 
-    def receive_table(self, body: bytes, sender_id: str) -> Member:
+    def receive_table(self, table: Table, sender_id: str) -> None:
         """Like `receive`, for a full table. Only one table is merged at a time, regardless of its sender."""
         with self._merge_lock:
-            return self.receive(body, sender_id, MAX_ROWS)
+            self.receive(table, sender_id)
 
     def _merge(self, rows: list[Member], sender_id: str) -> None:
         rows = self._drop_future_rows(rows, sender_id)
@@ -141,24 +158,20 @@ class Gossip(Worker):
             log.warning("membership rows from %s refused: over a day in the future; check its clock", sender_id)
         return valid
 
-    def encode_updates(self, to: Member) -> bytes:
-        """Return a membership message with the updates that the member may not know yet."""
+    def _updates_for(self, to: Member) -> Updates:
         membership = self.cluster.membership
         rows = membership.updates(ROWS_PER_PING, to.id)
         known = membership.get(to.id)
         if known is not None and known.addresses != to.addresses:
             # Another node has the same ID and outranks it. Send that row, so it can check which one started first.
             rows.append(known)
-        revoked = revocation.to_wire(membership.revoked_updates())
         is_unreached = to.id in self.cluster.unreached
-        reachability = {"unreached": is_unreached, "borrows": is_unreached or self.cluster.uses_reverse_dial(to.id)}
-        return wire.dump_json(gossip_to_wire(membership.me, rows) | revoked | reachability)
+        borrows = is_unreached or self.cluster.uses_reverse_dial(to.id)
+        return Updates(membership.me, rows, tuple(membership.revoked_updates()), is_unreached, borrows)
 
-    def encode_table(self) -> bytes:
-        """Return a membership message with the full table."""
+    def _own_table(self) -> Table:
         membership = self.cluster.membership
-        revoked = revocation.to_wire(membership.revoked.all())
-        return wire.dump_json(gossip_to_wire(membership.me, membership.snapshot()[1:]) | revoked)
+        return Table(membership.me, membership.snapshot()[1:], tuple(membership.revoked.all()))
 
     def announce(self) -> None:
         """Send this node's row to all live members now."""
@@ -187,7 +200,7 @@ class Gossip(Worker):
         try:
             response = self._push(peer)
             self.receive_table(response, peer.member.id)
-            return ids.issubset(revocation.from_wire(wire.parse_json(response, dict)))
+            return ids.issubset(response.revoked)
         except errors.P2pfsError as error:
             log.warning("%s does not know yet what was revoked: %s", peer.member.name, error)
             return False
@@ -214,7 +227,7 @@ class Gossip(Worker):
         if not changes:
             return
         self.cluster.changed()
-        if self.cluster.on_change and any((change.old, change.new) == ("dead", "left") for change in changes):
+        if any((change.old, change.new) == ("dead", "left") for change in changes):
             self.cluster.on_change()  # Placement may be the same, but its replicas are no longer counted as missing.
         self._on_change(changes)
         for change in changes:
@@ -224,10 +237,10 @@ class Gossip(Worker):
 
     # --- the loops -----------------------------------------------------------------------------------
 
-    def _refresh_placement(self) -> float:
+    def _refresh_placement(self) -> green.Pause:
         # A dead member loses its shards after `out_after`, without any change to its record.
         self.cluster.changed()
-        return PLACEMENT_INTERVAL_S
+        return green.Idle(PLACEMENT_INTERVAL_S) if self.cluster.membership.is_alone else PLACEMENT_INTERVAL_S
 
     def _tick(self) -> green.Pause:
         membership, now = self.cluster.membership, time.monotonic()
@@ -297,11 +310,9 @@ class Gossip(Worker):
         """
         longest_s = max(timeout_s, busy_s)
 
-        def use(connection: Connection) -> tuple[bytes, float]:
+        def use(connection: Connection) -> tuple[Updates, float]:
             begin = time.monotonic()  # start timing only now, because connecting takes several round trips
-            response = connection.request(
-                "PING", body=self.encode_updates(peer.member), first_byte_s=longest_s, ack_s=timeout_s
-            )
+            response = connection.call(PING, self._updates_for(peer.member), first_byte_s=longest_s, ack_s=timeout_s)
             return response, time.monotonic() - begin
 
         connect_s = 0.0 if peer.is_connected("probe") else CONNECT_S + HANDSHAKE_S
@@ -317,9 +328,7 @@ class Gossip(Worker):
         try:
             with green.deadline(timeout_s, f"PINGREQ to {helper.name}"):
                 self.cluster.peers.get(helper).call(
-                    "probe",
-                    lambda connection: connection.request("PINGREQ", target_id, first_byte_s=timeout_s),
-                    timeout_s,
+                    "probe", lambda it: it.call(PINGREQ, Target(target_id), first_byte_s=timeout_s), timeout_s
                 )
         except errors.NotFound:
             return False
@@ -336,9 +345,8 @@ class Gossip(Worker):
         except errors.P2pfsError as error:
             log.warning("exchange with %s: %s", partner.name, error)
 
-    def _push(self, peer: PeerClient) -> bytes:
-        body = self.encode_table()
-        return peer.call("probe", lambda connection: connection.request("MEMBERS", body=body), MESSAGE_TIMEOUT_S)
+    def _push(self, peer: PeerClient) -> Table:
+        return peer.call("probe", lambda it: it.call(MEMBERS, self._own_table()), MESSAGE_TIMEOUT_S)
 
 
 def _is_refused(error: errors.P2pfsError) -> bool:

@@ -18,7 +18,7 @@ from p2pfs import errors
 from p2pfs.cluster.swim.member import MAX_ROWS, Member
 from p2pfs.disks.datadir import read_copies, write_copies
 from p2pfs.disks.json_checksum import add_checksum, parse_checked
-from p2pfs.formats.json_records import decode
+from p2pfs.formats.json_records import decode, encode
 
 log = logging.getLogger(__name__)
 
@@ -30,7 +30,8 @@ MAX_LINE = 8192
 
 def save_members(data_dir: Path, rows: Iterable[Member]) -> None:
     """Durably replace both copies of the list. Raises NoSpace, Busy, Refused."""
-    lines = [add_checksum(json.dumps(row.to_wire(), sort_keys=True).encode("ascii")) + b"\n" for row in rows]
+    records = [encode(row, is_sparse=True) for row in rows]
+    lines = [add_checksum(json.dumps(record, sort_keys=True).encode("ascii")) + b"\n" for record in records]
     write_copies(data_dir, COPIES, b"".join(lines))
 
 

@@ -38,8 +38,9 @@ class MembershipSaver(Worker):
         self._saved_at = self._saved_dead_s = 0.0
         """When the file was saved, and the shortest time for which it has a member as dead."""
         self._saved_disks: dict[str, int] = {}
-        self._add_loop("save-members", self.save_members, delay_s=SAVE_INTERVAL_S)
-        self._add_loop("save-revoked", self.save_revoked, delay_s=SAVE_INTERVAL_S)
+        self._revoked_changed = green.Signal()
+        self._add_loop("save-members", self.save_members, SAVE_INTERVAL_S, [cluster.changes])
+        self._add_loop("save-revoked", self.save_revoked, SAVE_INTERVAL_S, [self._revoked_changed])
 
     def stop(self) -> None:
         """Stop, and save the last changes."""
@@ -47,28 +48,30 @@ class MembershipSaver(Worker):
         self.save_members()
         self.save_revoked()
 
-    def save_revoked(self) -> float:
-        """Save new revocations now. Returns the seconds until the next check."""
+    def save_revoked(self) -> green.Idle:
+        """Save new revocations now."""
         with self._save_lock:
             count = len(self._revoked)
             if count != self._revoked_saved:
+                self._revoked_changed.notify()  # the loop tries again if this fails
                 self._local.run(save_revoked, self._data_dir, self._revoked.all())
                 self._revoked_saved = count
-        return SAVE_INTERVAL_S
+        return green.Idle(SAVE_INTERVAL_S)
 
-    def save_members(self) -> float:
-        """Save the members now if that is due. Returns the seconds until the next check."""
+    def save_members(self) -> green.Pause:
+        """Save the members now if that is due."""
         # Serialize saves: a second writer could corrupt the file, or overwrite newer rows with older ones.
         with self._save_lock:
             self._save_members_now()
-        return SAVE_INTERVAL_S
+        return SAVE_INTERVAL_S if self.has_changes or self._cluster.dead_members() else green.Idle(SAVE_INTERVAL_S)
 
     def _save_members_now(self) -> None:
         if self._cluster.has_lost_members and self._cluster.is_undiscovered:
             return  # an empty list would claim that this node is alone
         # The file records how long each dead member has been down, so that a restart does not reset `out_after`.
+        out_after_s = min(map(self._cluster.out_after, self._cluster.members()))
         is_old = time.monotonic() - self._saved_at > SAVE_DEAD_INTERVAL_S
-        is_old &= self._allows_routine() or self._saved_dead_s < self._cluster.out_after_s
+        is_old &= self._allows_routine() or self._saved_dead_s < out_after_s
         # With an old number of a dead member's disks, a restart would take over its extra copies.
         self.has_changes |= self._saved_disks != self._cluster.disk_counts
         is_due = self.has_changes or (is_old and self._cluster.dead_members())

@@ -6,25 +6,43 @@ Separate pools keep urgent and bulk traffic apart: `probe` (SWIM), `catalog` (pi
 
 from __future__ import annotations
 
+import itertools
 import math
+import secrets
 import time
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from p2pfs import errors, green, metrics
 from p2pfs.base.batcher import Batcher
+from p2pfs.cluster import former_block_verbs
 from p2pfs.cluster.connection_pool import MAX_WINDOW, ConnectionPool, PeerWindow
 from p2pfs.cluster.features import Feature
-from p2pfs.cluster.handshake import Caller, Hello, hello
 from p2pfs.cluster.reverse_dial import ReverseConnections
-from p2pfs.cluster.swim.membership import Member
+from p2pfs.cluster.swim.member import Member
 from p2pfs.disks.blocks.store_interface import PutResult
 from p2pfs.formats.ipld.cid import CID, DAG_JSON
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.formats.stripes import stripe_map
 from p2pfs.formats.stripes.stripe import Stripe
-from p2pfs.net.client_connection import Connection
-from p2pfs.protocol import block_batch, stripe_messages, wire
+from p2pfs.net.client_connection import Buffer, Connection
+from p2pfs.protocol import block_batch, block_verbs, wire
+from p2pfs.protocol.block_verbs import (
+    GETBLOCKS,
+    HAVE,
+    LOCATE,
+    PUTBLOCKS,
+    Cids,
+    Listed,
+    Listing,
+    PutOutcome,
+    PutOutcomes,
+    Question,
+    ReadMode,
+    Wanted,
+)
+from p2pfs.protocol.hello import HELLO, Greeting, Hello
+from p2pfs.protocol.verbs import Verb
 
 T = TypeVar("T")
 SmallBlock = tuple[CID, bytes | memoryview]
@@ -39,7 +57,7 @@ HANDSHAKE_S = 10.0
 when many nodes start together, and giving up and retrying would keep all of them busy.
 """
 BULK_TIMEOUT_S = 15.0
-"""Timeout for the first byte of a HAVE, PUT or GET response. The peer waits at most for a buffer and its disk."""
+"""Timeout for the first byte of a response about blocks. The peer waits at most for a buffer and its disk."""
 AVOID_S = 5.0
 """How long bulk work prefers other members after a connection failure or timeout. The period doubles with each failure
 until a block transfer succeeds. It ends early if the member was down, and answers a probe again.
@@ -54,6 +72,15 @@ MAX_PUTS_IN_FLIGHT = 3
 """Batches of small blocks in flight to one member: one is checked with HAVE, one is sent, and one is synced."""
 BATCH_TIMEOUT_S = 300.0
 """How long a queued request waits while no other one is answered; enough for one batch on a slow link."""
+
+
+class Outgoing(NamedTuple):
+    """A block to store on a member."""
+
+    cid: CID
+    content: Buffer
+    earlier: Sequence[CID] | None = None
+    """See `Listed`."""
 
 
 class PeerClient:
@@ -188,104 +215,90 @@ class PeerClient:
         """The estimated seconds to get a block from this peer: its average time multiplied by the queue length."""
         return self.mean_transfer_s * (self.in_flight + 1) + (60.0 if self.is_avoided else 0.0)
 
-    def get_block(self, cid: CID, into: memoryview, verify: bool = False) -> int:
-        """Read a block into the buffer without verifying it, and return its length. Raises NotFound, among others.
+    def put_blocks(self, blocks: Sequence[Outgoing]) -> list[PutOutcome]:
+        """Store replicas, or blocks of stripes, durably in one request. Raises if it fails as a whole."""
+        listing = Listing(Listed(cid, len(content), earlier) for cid, content, earlier in blocks)
+        contents = [it.content for it in blocks]
 
-        Set `verify` after receiving bad data: the peer then verifies its replica, and the call may raise Corrupt.
+        def send(connection: Connection) -> PutOutcomes:
+            if not connection.has_current_verbs:
+                return former_block_verbs.put_blocks(connection, listing, contents, BULK_TIMEOUT_S)
+            # Each piece costs a TLS record and a system call, which is more than a copy of a small block.
+            is_batch = len(blocks) > 1 and blocks[0].earlier is None
+            head, pieces = listing.to_body(), [b"".join(contents)] if is_batch else contents
+            return PutOutcomes.from_body(connection.request_joined(
+                PUTBLOCKS.name, len(head), head=head, pieces=pieces, first_byte_s=BULK_TIMEOUT_S
+            ))
+
+        outcomes = self._transfer(metrics.BLOCKS_SENT, len(blocks), send)
+        if len(outcomes) != len(blocks):
+            raise errors.ProtocolError(f"got {len(outcomes)} result lines for {len(blocks)} blocks")
+        return outcomes
+
+    def get_blocks(self, mode: ReadMode, cids: Sequence[CID], into: Sequence[memoryview] = ()) -> Sequence[memoryview]:
+        """Return the unverified content of each block, which is empty if the peer leaves it out. Raises P2pfsError.
+
+        Each is read into its view, which limits its size. The mode `small` takes no views.
         """
-        verb = "GET" if verify else "TAKE"
-        return self._transfer(
-            metrics.BLOCKS_FETCHED, 1, lambda it: it.request_into(into, verb, cid, first_byte_s=BULK_TIMEOUT_S)
-        )
+        limits = [min(len(view), wire.MAX_BLOCK) for view in into] or [wire.MAX_SMALL] * len(cids)
+        if into and sum(limits) > wire.MAX_RUN:
+            half = len(cids) // 2
+            return [*self.get_blocks(mode, cids[:half], into[:half]), *self.get_blocks(mode, cids[half:], into[half:])]
+        wanted, header_bytes = Wanted(mode, Listing(map(Listed, cids, limits))), block_verbs.LENGTH.size * len(cids)
 
-    def get_run(self, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
-        """Like `get_block` for each slot, and 0 for a block that is absent or does not fit."""
         def views_for(header: bytes, total: int) -> list[memoryview]:
-            lengths = stripe_messages.parse_lengths(header, [len(view) for _, view in slots], total)
-            return [view[:length] for (_, view), length in zip(slots, lengths, strict=True)]
+            lengths = block_verbs.parse_lengths(header, limits, total)
+            return [view[:length] for view, length in zip(into, lengths, strict=True)]
 
-        def get(connection: Connection) -> Sequence[memoryview]:
-            return connection.request_scattered(
-                "TAKES", stripe_messages.format_blocks((cid, len(view)) for cid, view in slots),
-                header_bytes=stripe_messages.LENGTH.size * len(slots), views_for=views_for, first_byte_s=BULK_TIMEOUT_S,
-            )
+        def fetch(connection: Connection) -> Sequence[memoryview]:
+            if not connection.has_current_verbs:
+                return former_block_verbs.get_blocks(connection, wanted, into, views_for, BULK_TIMEOUT_S)
+            if into:
+                return connection.request_scattered(
+                    GETBLOCKS.name, mode, body=wanted.body.to_body(), header_bytes=header_bytes, views_for=views_for,
+                    first_byte_s=BULK_TIMEOUT_S,
+                )
+            response = memoryview(connection.call(GETBLOCKS, wanted, BULK_TIMEOUT_S))
+            lengths = block_verbs.parse_lengths(bytes(response[:header_bytes]), limits, len(response) - header_bytes)
+            bounds = itertools.pairwise(itertools.accumulate(lengths, initial=header_bytes))
+            return [response[start:end] for start, end in bounds]
 
-        if sum(len(view) for _, view in slots) > wire.MAX_RUN:
-            return self.get_run(slots[: len(slots) // 2]) + self.get_run(slots[len(slots) // 2 :])
-        return list(map(len, self._transfer(metrics.BLOCKS_FETCHED, len(slots), get)))
-
-    def put_block(self, cid: CID, data: memoryview) -> int | None:
-        """Store a block durably on the peer. Returns its age token, or None if it already existed. Raises NoSpace."""
-        def put(connection: Connection) -> int | None:
-            response = connection.request("PUT", cid, body=data, first_byte_s=BULK_TIMEOUT_S)
-            outcome = block_batch.parse_outcome(response)
-            if isinstance(outcome, errors.P2pfsError):
-                raise outcome
-            return outcome
-
-        return self._transfer(metrics.BLOCKS_SENT, 1, put)
-
-    def place_run(
-        self, blocks: Sequence[tuple[CID, memoryview, Sequence[CID]]]
-    ) -> list[tuple[str, int | None] | errors.P2pfsError]:
-        """Store blocks of stripes, each given its earlier ones on the peer. Returns its disk and token, or error."""
-        listed = stripe_messages.format_blocks((cid, len(data)) for cid, data, _ in blocks)
-        groups, pieces = stripe_messages.format_groups(it for _, _, it in blocks), [it for _, it, _ in blocks]
-
-        def place(connection: Connection) -> bytes:
-            return connection.request_joined("STOW", listed, groups, pieces=pieces, first_byte_s=BULK_TIMEOUT_S)
-
-        response = self._transfer(metrics.BLOCKS_SENT, len(blocks), place)
-        return stripe_messages.parse_stowed(response, len(blocks))
+        return self._transfer(metrics.BLOCKS_FETCHED, len(cids), fetch)
 
     def locate(self, mode: str, cids: Sequence[CID]) -> list[list[str]]:
-        """Return the disks of the peer that have each of up to `stripe_messages.MAX_LOCATED` blocks."""
-        return stripe_messages.parse_locations(self._ask_about("LOCATE", mode, cids), len(cids))
+        """Return the disks of the peer that have each of up to `block_verbs.MAX_LOCATED` blocks."""
+        return block_verbs.parse_locations(self._ask_about(LOCATE, mode, cids), len(cids))
 
     def cuts_of(self, leaf: CID) -> list[Stripe]:
         """Return the stripes of a leaf that the peer knows to be cut."""
-        data = self._ask_about("LOCATE", "cuts", [leaf])
+        data = self._ask_about(LOCATE, "cuts", [leaf])
         return stripe_map.cuts_in(CID(DAG_JSON, multihash(SHA2_256, data)), data)
 
-    def _ask_about(self, verb: str, mode: str, cids: Sequence[CID]) -> bytes:
-        def request(connection: Connection) -> bytes:
-            return connection.request(verb, mode, body=body, first_byte_s=BULK_TIMEOUT_S)
-
-        body = block_batch.pack_cids(cids)
+    def _ask_about(self, verb: Verb[Question, bytes], mode: str, cids: Sequence[CID]) -> bytes:
         if mode == "verify" and not Feature.VERIFIED_REMOVALS.is_in(self.member.version):
             mode = "renew"
         is_survey = mode in ("count", "index")  # its failure is no reason to avoid the peer
-        return (self._call_with_retry if is_survey else self.call)("bulk", request)
+        call = self._call_with_retry if is_survey else self.call
+        return call("bulk", lambda it: it.call(verb, Question(mode, Cids(cids)), BULK_TIMEOUT_S))
 
-    def put_blocks(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
-        """Store blocks durably in one request, and return their outcomes as `BlockStore.put_many` does."""
-        body = block_batch.pack(blocks)
-        response = self._transfer(
-            metrics.BLOCKS_SENT, len(blocks), lambda it: it.request("PUTS", body=body, first_byte_s=BULK_TIMEOUT_S)
-        )
-        return block_batch.parse_outcomes(response, len(blocks))
+    def put_replicas(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
+        """Call `put_blocks`, and return the outcomes as `BlockStore.put_many` does."""
+        outcomes = self.put_blocks([Outgoing(cid, content) for cid, content in blocks])
+        return [it if isinstance(it, errors.P2pfsError) else it[1] for it in outcomes]
 
     def put_small(self, cid: CID, data: bytes) -> int | None:
-        """Renew a small block's lease, or store it like `put_block` if it is missing. Concurrent calls are batched."""
+        """Renew a small block's lease, or store it and return its token. Concurrent calls are batched."""
         return self._small_puts.submit((cid, data), BATCH_TIMEOUT_S)
 
     def put_missing(self, blocks: Sequence[SmallBlock]) -> list[PutResult]:
-        """Like `put_blocks`, but sends only the blocks that the peer is missing and renews the others' leases."""
+        """Like `put_replicas`, but sends only the blocks that the peer is missing and renews the others' leases."""
         outcomes: list[PutResult] = [None] * len(blocks)
         missing = [index for index, has in enumerate(self.have("renew", [cid for cid, _ in blocks])) if not has]
         if missing:
-            put = self.put_blocks([blocks[index] for index in missing])
+            put = self.put_replicas([blocks[index] for index in missing])
             for index, outcome in zip(missing, put, strict=True):
                 outcomes[index] = outcome
         return outcomes
-
-    def get_blocks(self, cids: list[CID]) -> dict[CID, memoryview]:
-        """Fetch up to `block_batch.MAX_BLOCKS_PER_BATCH` small blocks, unverified. Missing ones are omitted."""
-        body = block_batch.pack_cids(cids)
-        response = self._transfer(
-            metrics.BLOCKS_FETCHED, len(cids), lambda it: it.request("GETS", body=body, first_byte_s=BULK_TIMEOUT_S)
-        )
-        return dict(block_batch.unpack(memoryview(response)))
 
     def avoid(self, reason: str) -> None:
         """Prefer other peers for a while, longer each time until a transfer succeeds. `peers` reports `reason`."""
@@ -350,7 +363,7 @@ class PeerClient:
         return [max(0, b"0123456789".find(digit)) for digit in self._have("count", cids)]
 
     def _have(self, mode: str, cids: list[CID]) -> bytes:
-        response = self._ask_about("HAVE", mode, cids)
+        response = self._ask_about(HAVE, mode, cids)
         if len(response) != len(cids):
             raise errors.ProtocolError(f"{self.member.name} answered HAVE of {len(cids)} with {len(response)}")
         return response
@@ -372,3 +385,35 @@ class PeerClient:
 
 class _StaleConnection(Exception):
     """An idle connection turned out to have been closed by the peer."""
+
+
+# --- handshake -----------------------------------------------------------------------------------------
+# Implements the HELLO handshake, in which both ends of a connection between members identify themselves.
+
+class Caller(NamedTuple):
+    """The identity that this node presents in HELLO."""
+
+    id: str
+    name: str
+    instance: str
+
+
+def new_instance(now: float) -> str:
+    """Return an instance ID of 16 hex digits that sorts by start time: 11 of milliseconds and 5 random ones."""
+    return f"{int(now * 1000):011x}"[-11:] + secrets.token_hex(3)[:5]
+
+
+def hello(connection: Connection, caller: Caller, check: Callable[[Hello], None]) -> Hello:
+    """Send HELLO and return the response, unless `check` raises.
+
+    Closes the connection on failure. Raises IdentityRefused, ProtocolError.
+    """
+    try:
+        response = connection.call(HELLO, Greeting(wire.VERSION, caller.id, caller.instance, int(time.time() * 1000)))
+        check(response)
+        # Gossip may not have told the version yet, or may tell that of before a downgrade.
+        connection.has_current_verbs = Feature.CURRENT_VERBS.is_in(response.release)
+        return response
+    except BaseException:
+        connection.close()
+        raise

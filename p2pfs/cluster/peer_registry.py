@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import functools
 import ssl
+import time
 from collections.abc import Callable
 
 from p2pfs import errors, green
-from p2pfs.cluster.handshake import Caller, Hello, hello
-from p2pfs.cluster.peer_client import CONNECT_S, HANDSHAKE_S, PeerClient
+from p2pfs.cluster.peer_client import CONNECT_S, HANDSHAKE_S, Caller, PeerClient, hello
 from p2pfs.cluster.release_check import ReleaseCheck
-from p2pfs.cluster.swim.membership import Member
+from p2pfs.cluster.swim.member import Member
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import Connection, connect
+from p2pfs.net.handler_session import Session, handles
 from p2pfs.net.tls import PeerFilter
+from p2pfs.protocol import wire
+from p2pfs.protocol.hello import HELLO, Greeting, Hello
+from p2pfs.version import VERSION
 
 
 class Peers:
@@ -67,6 +71,18 @@ class Peers:
         connection, response = self.dial(address)
         connection.close()
         return response
+
+    @handles(HELLO)
+    def _answer_hello(self, session: Session, greeting: Greeting) -> Hello:
+        """Check that the caller speaks our protocol version and that its ID matches its certificate."""
+        if greeting.version != wire.VERSION:
+            raise errors.ProtocolError(f"this node speaks {wire.VERSION}, not {greeting.version[:40]}")
+        if session.peer.kind == "member":
+            if greeting.id != session.peer.id:
+                raise errors.IdentityRefused(f"HELLO says {greeting.id[:64]}, the certificate says {session.peer.id}")
+            self.releases.check_instance(greeting.id, greeting.instance[:16])
+        me = self.caller
+        return Hello(me.id, me.instance, int(time.time() * 1000), me.name, runs=True, release=VERSION)
 
     def drop(self, id: str) -> None:
         """Close the connections to a member that is gone."""

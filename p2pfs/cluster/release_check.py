@@ -8,16 +8,20 @@ leaves a doubt: early builds call themselves 0.9.0 too, and a saved row may be f
 from __future__ import annotations
 
 import contextlib
+import functools
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.cluster.features import is_too_old, may_be_too_old, too_old_message
-from p2pfs.cluster.handshake import Hello
 from p2pfs.cluster.peer_client import CONNECT_S
 from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.verbs import MEMBERS, PING
+from p2pfs.net.handler_session import Handler, Session
+from p2pfs.protocol.hello import HELLO, Hello
+from p2pfs.protocol.wire import Line
 
 log = logging.getLogger(__name__)
 
@@ -99,3 +103,17 @@ class ReleaseCheck:
         self._refusals[id] = _Refusal(name, time.monotonic() + REFUSAL_TTL_S)
         self._admitted.discard(id)
         return errors.ProtocolError(too_old_message(name))
+
+
+def refusing_older(
+    handlers: Mapping[str, Handler], releases: ReleaseCheck, row_of: Callable[[str], Member | None]
+) -> dict[str, Handler]:
+    """Wrap a node's handlers, so that they serve no member that is too old."""
+    def run(handler: Handler, session: Session, line: Line) -> None:
+        if session.peer.kind == "member":
+            releases.check_caller(session.member_id, row_of(session.member_id))
+        handler(session, line)
+
+    # HELLO is how a node is checked, and gossip is judged by the row that it brings.
+    unchecked = HELLO.name, PING.name, MEMBERS.name
+    return {name: it if name in unchecked else functools.partial(run, it) for name, it in handlers.items()}

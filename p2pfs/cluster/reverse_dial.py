@@ -1,7 +1,7 @@
 """Makes a member behind NAT or a firewall reachable: it dials the others, which then send requests to it.
 
-A node that cannot be dialed keeps one spare connection open to each member that reports so, and sends LEND on it. The
-member responds when it needs the connection, and from then on client and server have swapped roles.
+A node that cannot be dialed keeps one spare connection open to each member that reports so, and sends REVERSE on it.
+The member responds when it needs the connection, and from then on client and server have swapped roles.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.verbs import REVERSE
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.framed_socket import Stream
-from p2pfs.protocol import wire
 from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
@@ -40,14 +40,14 @@ class _Offer:
 
 
 class _ReverseConnection(Connection):
-    """A reverse connection that signals when it is closed, which the LEND handler waits for."""
+    """A reverse connection that signals when it is closed, which the REVERSE handler waits for."""
 
     def __init__(self, stream: Stream) -> None:
         super().__init__(stream)
         self.closed_event = green.Event()
 
     def close(self) -> None:
-        """Close the connection and wake the LEND handler."""
+        """Close the connection and wake the REVERSE handler."""
         super().close()
         self.closed_event.set()
 
@@ -118,7 +118,7 @@ class ReverseDialer(Worker):
 
     def __init__(
         self, targets: Callable[[], list[Member]], dial: Callable[[Member], Connection],
-        serve: Callable[[Connection], None],
+        serve: Callable[[Connection], None], targets_changed: green.Signal,
     ) -> None:
         """`targets` returns the members that need connections. `serve` handles requests on one until it is closed."""
         super().__init__("reverse-dial")
@@ -128,23 +128,21 @@ class ReverseDialer(Worker):
         self._serving: collections.Counter[str] = collections.Counter()
         self._offering: set[str] = set()
         self._not_before: dict[str, float] = {}
-        self._add_loop("poll", self._poll)
+        self._add_loop("poll", self._poll, wakes_on=[targets_changed])
 
-    def _poll(self) -> float:
-        for member in self._targets():
+    def _poll(self) -> green.Pause:
+        for member in (targets := self._targets()):
             is_due = time.monotonic() >= self._not_before.get(member.id, 0.0)
             if member.id not in self._offering and self._serving[member.id] < MAX_REVERSE and is_due:
                 self._offering.add(member.id)
                 self._group.spawn(f"dial-{member.name}", self._offer_to, member)
-        return POLL_S
+        return POLL_S if targets else green.Idle(POLL_S)
 
     def _offer_to(self, member: Member) -> None:
         try:
             connection = self._dial(member)
             try:
-                while not wire.parse_json(connection.request("LEND", first_byte_s=2 * OFFER_TIMEOUT_S), dict).get(
-                    "is_taken"
-                ):
+                while not connection.call(REVERSE, None, first_byte_s=2 * OFFER_TIMEOUT_S).is_taken:
                     if member.id not in {it.id for it in self._targets()}:
                         connection.close()
                         return

@@ -16,7 +16,7 @@ from collections.abc import Callable
 
 from p2pfs import errors, green
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.verbs import MEMBERS, Table
 
 log = logging.getLogger(__name__)
 
@@ -32,15 +32,13 @@ class SeedDiscovery:
     """Finds members that this node does not learn of through gossip."""
 
     def __init__(
-        self, cluster: Cluster, seeds: tuple[str, ...], encode_table: Callable[[], bytes],
-        receive_table: Callable[[bytes, str], Member]
+        self, cluster: Cluster, seeds: tuple[str, ...], own_table: Callable[[], Table],
+        receive_table: Callable[[Table, str], None],
     ) -> None:
-        """`encode_table` builds a message with the full table. `receive_table` merges the response, given the sender's
-        ID.
-        """
+        """`receive_table` merges the response to `own_table`, given the sender's ID."""
         self._cluster = cluster
         self._seeds: tuple[str, ...] = seeds
-        self._encode_table = encode_table
+        self._own_table = own_table
         self._receive_table = receive_table
         self._backoff_s = RETRY_S
         self._group = green.Group("discovery")
@@ -48,28 +46,37 @@ class SeedDiscovery:
         """Maps each address to the ID of the node last found there."""
         self._met = set[str]()
         """The addresses that have answered since the start, or at which a member was listed."""
-        self._unmet_due = 0.0
+        self._unmet_due = self._retry_at = 0.0
+        self._has_new_seeds = False
         self.new_seeds = green.Signal()
 
     def set_seeds(self, seeds: tuple[str, ...]) -> None:
-        """Replace the seeds and reset the backoff."""
-        self._seeds, self._backoff_s, self._unmet_due = seeds, RETRY_S, 0.0
+        """Replace the seeds. The next round resets the backoff, since one that is running would set it again."""
+        self._seeds, self._has_new_seeds = seeds, True
         self.new_seeds.notify()
 
     def discover(self) -> green.Pause:
         """Contact the unmet seeds, or all if this node is alone or lacks a member."""
+        if self._has_new_seeds:
+            self._has_new_seeds, self._backoff_s = False, RETRY_S
+            self._unmet_due = self._retry_at = 0.0
         dead, is_alone = self._cluster.dead_members(), not self._cluster.live_peers()
-        if not is_alone and not dead and self._cluster.size >= self._cluster.expected_size:
+        if not is_alone and not self._cluster.missing_members() and self._cluster.size >= self._cluster.expected_size:
             self._backoff_s = RETRY_S
             self._retry_unmet()
             return green.Idle(RETRY_S) if self._met.issuperset(self._seeds) else RETRY_S
+        if (left_s := self._retry_at - time.monotonic()) > 0:
+            return green.Idle(max_s=left_s)
         known = [address for member in dead for address in member.addresses] if is_alone else []
         addresses = [it for it in dict.fromkeys([*self._seeds, *known]) if not self._is_known_at(it)]
         if self._contact(addresses, is_alone):
             self._backoff_s = RETRY_S
         elif addresses:
             self._backoff_s = min(2 * self._backoff_s, MAX_RETRY_S)
-        return self._backoff_s if addresses else green.Idle(RETRY_S)
+        if not addresses:
+            return green.Idle(RETRY_S)
+        self._retry_at = time.monotonic() + self._backoff_s
+        return green.Idle(max_s=self._backoff_s)
 
     def _retry_unmet(self) -> None:
         """These have their own timer, so that a stale seed does not delay the search for a member that dies."""
@@ -110,10 +117,9 @@ class SeedDiscovery:
         return address
 
     def _push_pull(self, address: str) -> None:
-        body = self._encode_table()
         connection, response = self._cluster.peers.dial(address)
         try:
-            self._receive_table(connection.request("MEMBERS", body=body), response.id)
+            self._receive_table(connection.call(MEMBERS, self._own_table()), response.id)
             self._id_by_address[address] = response.id
             self._met.add(address)
         finally:

@@ -1,8 +1,8 @@
-"""Node configuration: the option table (`options`), and how it is loaded (`loading`) and printed (`printing`)."""
+"""Node configuration: the option table (`options`), and how it is loaded (`loading`) and printed (`render_ini`)."""
 
 from p2pfs.config.loading import absent_disks, load, merge_reloadable, override_warnings
 from p2pfs.config.options import ALL_OPTIONS, CLUSTER_WIDE, Config, Option, default_data_dir
-from p2pfs.config.render_ini_and_docs import to_ini, to_markdown
+from p2pfs.config.render_ini import to_ini
 from p2pfs.config.value_types import Secret, is_loopback, new_secret, spellings, split_address
 
 __all__ = [
@@ -21,5 +21,4 @@ __all__ = [
     "spellings",
     "split_address",
     "to_ini",
-    "to_markdown",
 ]

@@ -16,7 +16,7 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.base import ini
 from p2pfs.base.ini import Setting
-from p2pfs.base.secret_files import require_private
+from p2pfs.base.secret_permissions import require_private
 from p2pfs.config import oidc, value_types
 from p2pfs.config.options import ALL_OPTIONS, SECTIONS, WEBHOOK_OPTIONS, Config, Option
 from p2pfs.config.value_types import Secret
@@ -225,7 +225,7 @@ def _check_consistency(config: Config, settings: Mapping[str, Setting]) -> None:
             reject("node.listen", f"node.listen = {node.listen} admits other machines without authentication: {hint}")
         if cluster.seeds:
             reject("cluster.seeds", f"cluster.seeds requires authentication: {hint}")
-    if value_types.is_wildcard(node.listen) and not node.advertise:
+    if value_types.is_wildcard(node.listen) and not node.advertise and node.always_on == "yes":
         reject("node.listen", (
             f"node.listen = {node.listen} is every interface: set node.advertise to the address that the other "
             "nodes can reach"

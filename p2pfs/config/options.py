@@ -85,7 +85,7 @@ class NodeSection:
     advertise: str = _option(
         value_types.OPTIONAL_ADDRESS, "",
         """The address that other nodes connect to, if it differs from `listen`: behind a NAT or a forwarded port, or
-        when listening on every interface.""",
+        when listening on every interface. With `always_on = no`, the node then follows the machine's address.""",
     )
     control: Path | None = _option(
         value_types.OPTIONAL_PATH, "",
@@ -105,6 +105,11 @@ class NodeSection:
         value_types.word(NAME_ALLOWED + ", or empty", f"({NAME_PATTERN})?"), "",
         """This node's failure domain, such as a rack or a site. Replicas are spread over as many zones as possible.
         Empty: nodes at the same address form a zone. Set it on all nodes or on none.""",
+    )
+    always_on: str = _option(
+        value_types.choice("yes", "no"), "yes",
+        """no: this machine is often off. Such part-time members count as one zone, whatever `zone` says. They never
+        vote, and all data can be read and written without them.""",
     )
     capacity: float = _option(
         value_types.number(0.01, 10000), "1.0",
@@ -308,6 +313,11 @@ class RepairSection:
         value_types.duration("1s", "365d"), "10m",
         """How long a member can be dead before its shards move to the next members by rank. Set it longer than a reboot
         takes, or every reboot moves data.""",
+        reloadable=True,
+    )
+    part_time_out_after: float = _option(
+        value_types.duration("1s", "365d"), "14d",
+        "The same for members with `always_on = no`. Until then, their absence is no problem.",
         reloadable=True,
     )
     rate: int = _option(

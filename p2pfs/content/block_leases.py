@@ -76,11 +76,19 @@ class LeaseRenewal:
         self.started = self._renewed = since_boot_s()
         self._round_at = -math.inf
         self._is_finished = False
-        self._order = cluster.order(0)
-        """A sample of the placement, to detect membership changes. A member that left took its replicas with it."""
+        self._members = self._sample_members()
         self._group = green.Group("renewal")
         if in_background:
             self._group.loop("renew", self._step)
+
+    def _sample_members(self) -> object:
+        """Return what changes when a member leaves with its replicas, or the others have taken this node for dead."""
+        return self._cluster.order(0), self._cluster.life
+
+    @property
+    def have_members_changed(self) -> bool:
+        """Whether that has happened since the start, or since `finish`."""
+        return self._sample_members() != self._members
 
     def add(self, cid: CID) -> None:
         """Record a block that was stored. Raises NoSpace."""
@@ -119,7 +127,7 @@ class LeaseRenewal:
     def is_outdated(self) -> bool:
         """Whether a member may have left with its copies since `finish`, or the others have stopped waiting."""
         return self._is_finished and (
-            self._cluster.order(0) != self._order or since_boot_s() - self.relied_since > 2 * self._interval_s()
+            self.have_members_changed or since_boot_s() - self.relied_since > 2 * self._interval_s()
         )
 
     @property
@@ -134,8 +142,8 @@ class LeaseRenewal:
         among the other blocks, or None if no renewal was needed. Raises TooFewNodes if a block has no reachable
         replica.
         """
-        is_due |= self.is_long or self._cluster.order(0) != self._order
-        self._order, self._is_finished = self._cluster.order(0), True
+        is_due |= self.is_long or self.have_members_changed
+        self._members, self._is_finished = self._sample_members(), True
         self._stop_renewing()
         if not is_due or not self._size:
             return None

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.disks.local_store import LocalStore
-from p2pfs.formats.ipld import lanes
+from p2pfs.formats.ipld import multibuffer_hashes
 
 MAX_ROUNDS = 8
 """The most leaves of one upload in a job, for which the other uploads in it may have to wait."""
@@ -58,7 +58,7 @@ class Md5Queue:
     """The leaves of one stream that its MD5 lacks."""
 
     def __init__(self, local: LocalStore, uploads: ConcurrentUploads) -> None:
-        self._md5 = lanes.Md5()
+        self._md5 = multibuffer_hashes.Md5()
         self._local, self._waiting = local, uploads.md5_queues
         self._leaves: collections.deque[memoryview] = collections.deque()
         self._hashed_bytes = 0
@@ -76,7 +76,8 @@ class Md5Queue:
             while self._hashed_bytes < offset and self._leaves:
                 with contextlib.ExitStack() as locks:
                     others = (it for it in list(self._waiting) if it._lock.acquire(blocking=False))
-                    queues = [self, *itertools.islice(others, lanes.LANES - 1 if lanes.is_available() else 0)]
+                    spare_lanes = multibuffer_hashes.LANES - 1 if multibuffer_hashes.is_available() else 0
+                    queues = [self, *itertools.islice(others, spare_lanes)]
                     for other in queues[1:]:
                         locks.callback(other._lock.release)
                     self._hash(queues, min(MAX_ROUNDS, len(self._leaves)))
@@ -84,7 +85,7 @@ class Md5Queue:
     def _hash(self, queues: list[Md5Queue], count: int) -> None:
         def update() -> None:
             for updates in rounds:
-                lanes.Md5.update_together(updates)
+                multibuffer_hashes.Md5.update_together(updates)
 
         # A job ends even if its caller is killed, so the other uploads stay right.
         rounds = [[(it._md5, it._take()) for it in queues if it._leaves] for _ in range(count)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence, Set
 from typing import NamedTuple, Protocol
 
 from p2pfs import errors, green, metrics
@@ -50,7 +50,7 @@ class StripeSource(Protocol):
         """Return who should have each block that is in a stripe and not on this node, in one job."""
 
     def read_from(self, member: str, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
-        """Like `PeerClient.get_run`, from a member that `holders` has named."""
+        """Read a run from a member that `holders` has named. Returns each length, or 0 for a block that is left out."""
 
     def join(self, leaves: Sequence[tuple[Stripe, memoryview]]) -> list[int]:
         """Like `read_from`, for cut leaves."""
@@ -207,24 +207,29 @@ class Fetcher:
     def _small_blocks_of(self, peer: PeerClient, cids: list[CID], timeout_s: float) -> dict[CID, bytes]:
         try:
             with green.deadline(timeout_s, f"small blocks of {peer.member.name}"):
-                blocks = peer.get_blocks(cids)
+                contents = peer.get_blocks("small", cids)
         except errors.DeadlinePassed:
             peer.avoid(f"did not send small blocks in time ({timeout_s} s)")
             return {}
         except errors.P2pfsError as error:
             log.info("no small blocks from %s: %s", peer.member.name, error)
             return {}
+        # Without content, a block was left out, unless it is the empty one.
+        blocks = {cid: it for cid, it in zip(cids, contents, strict=True) if it or multihash.matches(cid.multihash, it)}
         is_small = sum(map(len, blocks.values())) <= wire.MAX_SMALL  # hashing this is faster than starting a job
-        verified = _verified(cids, blocks) if is_small else self._local.run(_verified, cids, blocks)
+        verified = _verified(blocks) if is_small else self._local.run(_verified, blocks)
         if len(verified) < len(blocks):
             metrics.BLOCKS_CORRUPT.inc()
-            peer.penalize("sent wrong bytes for a small block, or blocks that were not requested")
+            peer.penalize("sent wrong bytes for a small block")
         return verified
 
-    def holders(self, cids: list[CID], mode: str = "check") -> tuple[list[set[str]], dict[str, errors.P2pfsError]]:
+    def holders(
+        self, cids: list[CID], mode: str = "check", among: Set[str] | None = None
+    ) -> tuple[list[set[str]], dict[str, errors.P2pfsError]]:
         """Return the ids of the members that have each of up to HAVE_BATCH blocks, and the errors of those that failed.
 
-        With `mode` "renew", the lease of every replica is renewed. With "index", no file is looked for.
+        With `mode` "renew", the lease of every replica is renewed. With "index", no file is looked for. Only the
+        peers `among` these are asked.
         """
         holder_sets: list[set[str]] = [set() for _ in cids]
         failures: dict[str, errors.P2pfsError] = {}
@@ -246,7 +251,7 @@ class Fetcher:
             record(self._cluster.id, [it in listed for it in blocks])
         else:
             record(self._cluster.id, local.have(blocks, mode == "renew"))
-        peers = self._cluster.live_peers()
+        peers = [it for it in self._cluster.live_peers() if among is None or it.member.id in among]
         for start in range(0, len(peers), SEARCH_FANOUT):
             wave = [
                 self._group.spawn(f"have-{peer.member.name}", query, peer) for peer in peers[start:][:SEARCH_FANOUT]
@@ -259,6 +264,6 @@ class Fetcher:
         self._group.close()
 
 
-def _verified(cids: list[CID], blocks: dict[CID, memoryview]) -> dict[CID, bytes]:
-    """Return the blocks that were requested and match their hashes."""
-    return {it: bytes(blocks[it]) for it in cids if it in blocks and multihash.matches(it.multihash, blocks[it])}
+def _verified(blocks: dict[CID, memoryview]) -> dict[CID, bytes]:
+    """Return the blocks that match their hashes."""
+    return {cid: bytes(data) for cid, data in blocks.items() if multihash.matches(cid.multihash, data)}

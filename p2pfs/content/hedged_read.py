@@ -15,7 +15,7 @@ from p2pfs.disks.buffers import BufferPool
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.formats.ipld import multihash
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.net.framed_socket import TimeLimits
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol.wire import MAX_BLOCK
 
 BLOCK_TIMEOUT_S = TimeLimits().whole_body_s(MAX_BLOCK)
@@ -180,11 +180,11 @@ class HedgedRead:
         self._queried[peer.member.id] = None
         self._pending.setdefault(peer, time.monotonic())
         try:
-            length = peer.get_block(self._cid, buffer)
+            length = len(peer.get_blocks("search", [self._cid], [buffer])[0])
             self._pending.pop(peer, None)  # a peer may be asked twice at once: as an owner and as a search result
             if self._verify(buffer, length):
                 return length
-            length = peer.get_block(self._cid, buffer, verify=True)
+            length = len(peer.get_blocks("verify", [self._cid], [buffer])[0])
             if self._verify(buffer, length):
                 return length
             metrics.BLOCKS_CORRUPT.inc()

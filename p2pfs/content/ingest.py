@@ -9,14 +9,13 @@ import collections
 import contextlib
 import functools
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple, NotRequired, TypedDict
 
 from p2pfs import errors, green
 from p2pfs.content.block_leases import MAX_INTERVAL_S
 from p2pfs.content.progress import Work
 from p2pfs.content.replicate import DedupPredictor, Replicas, Replicator
-from p2pfs.content.stripes.rules.survival import Survival
 from p2pfs.disks.blocks.io_jobs import IngestedLeaf, LeafData
 from p2pfs.disks.buffers import SMALL, BufferPool
 from p2pfs.disks.local_store import LocalStore
@@ -26,6 +25,7 @@ from p2pfs.formats.ipld.directory import DirEntry, build_directory, build_symlin
 from p2pfs.formats.ipld.import_profile import Profile
 from p2pfs.formats.ipld.multihash import multihash
 from p2pfs.formats.redundancy import Coding
+from p2pfs.formats.stripes.status_records import Survival
 from p2pfs.net.pacing.budget import Budget
 from p2pfs.net.pacing.spool import Spool
 from p2pfs.protocol import block_batch
@@ -54,7 +54,7 @@ class Ingest(Work):
     renews_in_background = True
 
     buffers_per_batch = 1
-    """How many buffers with consecutive leaves should be passed to `hash_leaves` and `replicate_leaves` together."""
+    """How many buffers of consecutive leaves to pass to `hash_and_store_leaves` and `replicate_leaves` together."""
 
     def __init__(
         self, local: LocalStore, replicator: Replicator, buffers: BufferPool, profile: Profile,
@@ -69,7 +69,7 @@ class Ingest(Work):
         super().__init__()
         self.local = local
         self.buffers = buffers
-        self.uploads = replicator.uploads
+        self.concurrent_uploads = replicator.concurrent_uploads
         self.profile = profile
         self.bytes = 0
         self.blocks = 0
@@ -92,10 +92,8 @@ class Ingest(Work):
         self._small = SmallWriteBatcher(self.spawn, self._replicate_batch)
         self._written: dict[str, list[tuple[CID, int]]] = {}
         self._sources: list[int] = []
-        self.skipped: list[dict[str, str]] = []
-        """Files that were not stored as requested, for the client. Each has the fields of
-        `local.file_selection.SkippedEntry`.
-        """
+        self.has_all_leaves = False
+        """Set once no further leaf will be added, so that none waits for another."""
         self._predictor = predictor or DedupPredictor()
         self._renewal = replicator.renewal(replicas, renew_s, self.fail, self._renew_stripes, self.renews_in_background)
 
@@ -150,19 +148,19 @@ class Ingest(Work):
 
     # --- blocks --------------------------------------------------------------------------------------
 
-    def hash_leaf(self, data: memoryview, source: tuple[int, int] | None = None) -> IngestedLeaf:
-        """Hash a leaf, and store it if it belongs here. With `source` = (descriptor, offset), read it first."""
+    def hash_and_store_leaf(self, data: memoryview, source: tuple[int, int] | None = None) -> IngestedLeaf:
+        """Hash a leaf, and store it durably if it belongs here. With `source` = (descriptor, offset), read it first."""
         hash_code = self.profile.hash_code
         if source:
-            return self.local.hash_leaf_from(*source, data, hash_code, self._is_owned)
-        return self.local.hash_leaf(data, hash_code, self._is_owned)
+            return self.local.hash_and_store_file_leaf(*source, data, hash_code, self._is_owned)
+        return self.local.hash_and_store_leaf(data, hash_code, self._is_owned)
 
-    def hash_leaves(self, leaves: Sequence[LeafData]) -> list[IngestedLeaf]:
-        """Like `hash_leaf`, for a batch."""
-        return [self.hash_leaf(*leaf) for leaf in leaves]
+    def hash_and_store_leaves(self, leaves: Sequence[LeafData]) -> list[IngestedLeaf]:
+        """Like `hash_and_store_leaf`, for a batch."""
+        return [self.hash_and_store_leaf(*leaf) for leaf in leaves]
 
     def replicate_leaves(self, leaves: Sequence[LeafData], hashed: Sequence[IngestedLeaf]) -> None:
-        """Replicate leaves to the other members after `hash_leaves`."""
+        """Replicate leaves to the other members after `hash_and_store_leaves`."""
         for leaf, it in zip(leaves, hashed, strict=True):
             self.add_block(CID(RAW, it.block), leaf.data, it)
 
@@ -189,7 +187,7 @@ class Ingest(Work):
         self._count(len(data), replicas)
 
     @property
-    def _disk_copies(self) -> int:
+    def disk_copies(self) -> int:
         """See `Replicator.disk_copies`."""
         return 0
 
@@ -206,9 +204,10 @@ class Ingest(Work):
     def _count_replicas(self, replicas: int) -> None:
         self.min_replicas = min(self.min_replicas, replicas) if self.min_replicas else replicas
 
-    def add_existing(self, cid: CID, replicas: int) -> None:
+    def add_existing(self, cid: CID, replicas: int, holders: Iterable[str] = ()) -> None:
         """Include an existing block, which already has `replicas` replicas, in this ingest."""
         self._renewal.add(cid)
+        self.nodes.update(holders)
         self._count_replicas(replicas)
 
     def is_striped(self, cid: CID, size: int) -> bool:
@@ -239,7 +238,7 @@ class Ingest(Work):
             return cids
         blocks = [(cid, memoryview(small.data)) for cid, small in zip(cids, batch, strict=True)]
         outcomes = self._replicator.put_small(
-            blocks, self._renewal.replicas, self.quorum, self._record_write, self._predictor, self._disk_copies
+            blocks, self._renewal.replicas, self.quorum, self._record_write, self._predictor, self.disk_copies
         )
         self._record_outcomes(blocks, outcomes)
         return cids

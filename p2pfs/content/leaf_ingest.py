@@ -1,4 +1,4 @@
-"""Splits one file, from a descriptor or a stream, into leaves, and ingests them.
+"""Ingests the leaves of one file, and builds its DAG.
 
 Each batch of leaves has its own greenlet, which waits for native threads and peers. The buffers they hold bound the
 concurrency. A leaf is read once, and from the same buffer it is hashed for its CID, written to disk, sent to peers and
@@ -8,26 +8,18 @@ added to the file's plain SHA-256. That last hash must be computed in order, so 
 from __future__ import annotations
 
 import itertools
-import os
-import stat
 from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
-from p2pfs.base.sparse import hole_bytes
 from p2pfs.content.concurrent_uploads import Md5Queue
 from p2pfs.content.ingest import Ingest
-from p2pfs.content.intake import Intake, Source
-from p2pfs.disks.blocks.io_jobs import ZEROS, IngestedLeaf, LeafData, read_cuts, read_range
-from p2pfs.disks.buffers import Buffers, PoolShare
+from p2pfs.disks.blocks.io_jobs import ZEROS, IngestedLeaf, LeafData, read_range
+from p2pfs.disks.buffers import Buffers
 from p2pfs.formats.ipld.balanced import INLINE_BYTES, BalancedLayout, Block, DagLink, small_file
-from p2pfs.formats.ipld.chunker import Chunker
 from p2pfs.formats.ipld.cid import CID, RAW
-from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.formats.ipld.multibuffer_hashes import sha256
 from p2pfs.formats.ipld.multihash import hash_zeros
-from p2pfs.formats.ipld.sha256 import sha256
-from p2pfs.local.tree_walk import ReadFailed, has_unsized_content, is_unchanged, read_stable
-from p2pfs.net.pacing.spool import Backlog
-from p2pfs.protocol.wire import MAX_BLOCK
+from p2pfs.local.tree_walk import ReadFailed
 
 ZEROS_PER_YIELD = 256
 """The number of leaves of a hole to process before yielding to other greenlets."""
@@ -86,7 +78,7 @@ class FileIngest:
         self._blocks = 0
         self._layout = BalancedLayout(ingest.profile, attributes)
         self._sha256 = sha256() if wants_sha256 else None
-        self._md5 = Md5Queue(ingest.local, ingest.uploads) if wants_md5 else None
+        self._md5 = Md5Queue(ingest.local, ingest.concurrent_uploads) if wants_md5 else None
         self._last = _ChainLink()
         self._close(self._last)
         self._last.done.set()
@@ -112,7 +104,7 @@ class FileIngest:
 
     def _enqueue(self, leaves: list[LeafData], owner: Buffers, view: memoryview) -> None:
         self.size += sum(len(it.data) for it in leaves)
-        if self._last.is_closed.is_set():
+        if self._last.is_closed.is_set():  # the greenlet starts only after this method has returned
             self.ingest.spawn("leaves", self._store_batch, *self._extend_chain())
         self._last.leaves += leaves
         self._last.buffers.append((owner, view))
@@ -122,10 +114,10 @@ class FileIngest:
         if (count := len(self._last.buffers)) >= min(self.ingest.buffers_per_batch, owner.limit):
             self._close(self._last)
         else:
-            self.ingest.uploads.keep_waiting(self._last.is_closed, count, self.ingest.buffers.limit)
+            self.ingest.concurrent_uploads.keep_waiting(self._last.is_closed, count, self.ingest.buffers.limit)
 
     def _close(self, batch: _ChainLink) -> None:
-        self.ingest.uploads.close(batch.is_closed)
+        self.ingest.concurrent_uploads.close(batch.is_closed)
 
     def _extend_chain(self) -> tuple[green.Event, _ChainLink]:
         """Extend the chain. Returns the event that the new position waits for, and that position."""
@@ -153,7 +145,7 @@ class FileIngest:
                 batch.is_closed.wait(MAX_BATCH_WAIT_S)
                 self._close(batch)
             ingest.check()
-            if hashed := self._hash_leaves(batch.leaves):
+            if hashed := self._hash_and_store_leaves(batch.leaves):
                 ingest.replicate_leaves(batch.leaves, hashed)
                 self._blocks += len(hashed)
                 batch.unhashed = [it.data[:] for it in batch.leaves]
@@ -201,10 +193,10 @@ class FileIngest:
         finally:
             position.done.set()
 
-    def _hash_leaves(self, leaves: list[LeafData]) -> list[IngestedLeaf]:
-        """Read and hash leaves. Returns none on a tolerated read error; later replication errors fail the ingest."""
+    def _hash_and_store_leaves(self, leaves: list[LeafData]) -> list[IngestedLeaf]:
+        """Returns no leaves after a tolerated read error; later replication errors fail the ingest."""
         try:
-            return [] if self._read_error else self.ingest.hash_leaves(leaves)
+            return [] if self._read_error else self.ingest.hash_and_store_leaves(leaves)
         except errors.Refused as error:
             if not (self._may_fail and any(it.source for it in leaves)) or isinstance(error, errors.Busy):
                 raise
@@ -264,196 +256,3 @@ class FileIngest:
 def _hash_all(update: Callable[[memoryview], None], leaves: list[memoryview]) -> None:
     for leaf in leaves:
         update(leaf)
-
-
-# --- chunking -----------------------------------------------------------------------------------------
-# Splits a file or stream into chunks, which become the leaves of a `FileIngest`.
-
-def add_descriptor(file: FileIngest, fd: int, path: bytes) -> None:
-    """Add all leaves of an open regular file.
-
-    Raises Refused if it is not a regular file, changes during the read, or has an unknown size. `path` is its name in
-    the stored tree, for error messages.
-    """
-    before = os.fstat(fd)
-    _add_bytes(file, fd, path, before.st_size)
-    if not is_unchanged(before, os.fstat(fd)):
-        raise errors.Refused(f"{quote_name(path)} was changed while it was read; store it again")
-
-
-def add_live_descriptor(
-    new_file: Callable[[os.stat_result], FileIngest], fd: int, path: bytes
-) -> tuple[DagLink, str | None, bool]:
-    """Like `add_descriptor`, for a file that others may be writing.
-
-    Returns its link, its SHA-256, and whether the stored bytes were all in the file at the same time.
-
-    `new_file` creates the ingest from the file's stat result before the read. An unreadable file is tried twice,
-    because it may have been truncated during the read. Then Unread is raised.
-    """
-    file: FileIngest | None = None
-    file_stat = os.fstat(fd)
-
-    def read(size: int) -> tuple[DagLink, str | None]:
-        nonlocal file_stat
-        file_stat = os.fstat(fd)
-        return reread(size)
-
-    def reread(size: int) -> tuple[DagLink, str | None]:
-        nonlocal file
-        if file is not None:
-            file.drop()
-        file = new_file(file_stat)
-        try:
-            _add_bytes(file, fd, path, size)
-        except ReadFailed:
-            file.drop()
-            file = None
-            raise
-        return file.finish()
-
-    try:
-        (link, sha256), is_stable = read_stable(fd, read, reread)
-    except ReadFailed:
-        (link, sha256), is_stable = read_stable(fd, read, reread)
-    return link, sha256, is_stable
-
-
-def _add_bytes(file: FileIngest, fd: int, path: bytes, size: int) -> None:
-    """Add `size` bytes of a regular file, and wait until they are stored."""
-    profile = file.ingest.profile
-    file.read_counter = metrics.traffic("local", "STORE")
-    file_stat = os.fstat(fd)
-    if not stat.S_ISREG(file_stat.st_mode):
-        raise errors.Refused(f"{quote_name(path)} is not a regular file; send its content as a stream")
-    # Use a native thread: a network file system may block even on an empty file, which would stall the hub.
-    if not size and file.ingest.local.run(_has_unreported_data, fd, path):
-        raise ReadFailed(f"the system says that {quote_name(path)} is empty, and it is not; send it as a stream")
-    if profile.is_fixed or size <= profile.min_leaf_bytes:
-        _add_fixed(file, fd, size, file_stat.st_blocks * 512 < size)
-    else:
-        _add_by_content(file, fd, size)
-    file.wait()
-
-
-def _has_unreported_data(fd: int, path: bytes) -> bool:
-    try:
-        return has_unsized_content(fd, 0)
-    except OSError as error:
-        raise ReadFailed(f"{quote_name(path)} cannot be read: {error.strerror}") from error
-
-
-def _add_fixed(file: FileIngest, fd: int, size: int, is_sparse: bool) -> None:
-    ingest, leaf_bytes = file.ingest, file.ingest.profile.chunk_bytes
-    offset, is_first = 0, True
-    while offset < size or is_first:
-        zeros = ingest.local.run(hole_bytes, fd, offset) // leaf_bytes if is_sparse else 0
-        length = min(leaf_bytes, size - offset)
-        file.add(ingest.buffer(), length, (fd, offset))
-        offset, is_first = offset + length, False
-        if zeros > 1:
-            file.repeat_zeros(zeros - 1)
-            offset += (zeros - 1) * leaf_bytes
-
-
-def _add_by_content(file: FileIngest, fd: int, size: int) -> None:
-    """Chunk by content. One native job fills a buffer and finds its boundaries; the first leaf then keeps that buffer.
-
-    The other leaves in the window are read again, each in its own job like fixed-size leaves. This costs a copy from
-    the page cache, but lets them be hashed and written in parallel while the next window is scanned.
-    """
-    ingest = file.ingest
-    chunker = Chunker(ingest.profile)
-    offset = 0
-    while offset < size:
-        window = ingest.buffer()
-        count = min(len(window), size - offset)
-        try:
-            first, *others = ingest.local.run(read_cuts, fd, offset, window[:count], chunker, offset + count == size)
-        except errors.Refused as error:
-            ingest.buffers.release(window)
-            file.wait()
-            raise ReadFailed(str(error)) from error
-        except BaseException:
-            ingest.buffers.release(window)
-            raise
-        file.add(window, first)
-        offset += first
-        for length in others:
-            file.add(ingest.buffer(), length, (fd, offset))
-            offset += length
-
-
-def add_stream(file: FileIngest, source: Source, intake: Intake) -> None:
-    """Add all leaves of a stream.
-
-    Data gathers in one of the intake's buffers, and moves to a backlog when the client pauses. Only a complete leaf
-    takes one of the ingest's buffers.
-    """
-    cutter = _StreamCutter(file, intake.buffers)
-    with intake.backlog() as backlog:
-        while True:
-            cutter.add_arrived(source, intake, backlog)
-            if source.is_eof:
-                break
-            intake.wait(source, cutter.chunker.window_bytes - len(backlog))
-    if not file.size:
-        file.add(file.ingest.buffer(), 0)
-
-
-class _StreamCutter:
-    """Cuts the leaves of a stream out of a buffer."""
-
-    def __init__(self, file: FileIngest, paced: Buffers) -> None:
-        self._file = file
-        self._paced = paced
-        self._ingest = ingest = file.ingest
-        self.chunker = Chunker(ingest.profile)
-        # A batch takes its leaves in full buffers, so half of the pool holds as many as all of it otherwise would.
-        self._share = PoolShare(ingest.buffers, ingest.buffers.limit // 2)
-        self._is_packed = ingest.buffers_per_batch > 1 and ingest.profile.is_fixed
-        leaves = MAX_BLOCK // self.chunker.window_bytes if self._is_packed else 1
-        self._window_bytes = leaves * self.chunker.window_bytes
-        self._view = memoryview(b"")
-
-    def add_arrived(self, source: Source, intake: Intake, backlog: Backlog) -> None:
-        """Add leaves until the stream pauses or ends, or it is another's turn. The backlog has the start of a leaf."""
-        self._view = self._paced.acquire(check=self._ingest.check)
-        try:
-            filled = len(backlog)  # its bytes are fetched only once they make a leaf
-            while True:
-                filled += intake.fill(source, self._view[filled : self._window_bytes])
-                if filled < self.chunker.window_bytes and not source.is_eof:
-                    backlog.append(self._view[len(backlog) : filled])
-                    return
-                backlog.read_into(self._view[: len(backlog)])
-                is_paused = filled < self._window_bytes
-                while filled >= (1 if source.is_eof else self.chunker.window_bytes):
-                    filled = self._cut(filled, source.is_eof)
-                if source.is_eof or is_paused or self._paced.is_contended():
-                    backlog.append(self._view[:filled])
-                    return
-        finally:
-            self._paced.release(self._view)
-
-    def _cut(self, filled: int, is_end: bool) -> int:
-        """Add the leaves at the start of the buffer, move the rest there, and return its length."""
-        ingest, split = self._ingest, self.chunker.split
-        window = self._view[:filled]
-        lengths = split(window, is_end) if ingest.profile.is_fixed else ingest.local.run(split, window, is_end)
-        if self._is_packed and len(lengths) > 1 and sum(lengths) == filled:
-            ingest.check()
-            full, self._view = self._view, self._share.acquire(check=ingest.check)  # the pools swap buffers
-            self._file.add_packed(self._share, full, lengths)
-            return 0
-        done = 0
-        for length in lengths:
-            leaf = ingest.buffer()
-            if length == filled:
-                leaf, self._view = self._view, leaf  # the pools swap buffers, which avoids a copy
-            else:
-                leaf[:length] = window[done : done + length]
-            self._file.add(leaf, length)
-            done += length
-        self._view[: filled - done] = window[done:]
-        return filled - done

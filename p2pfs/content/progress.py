@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager
 
 from p2pfs import errors, green
 from p2pfs.net.pacing.hold_timeout import coalesced
 from p2pfs.net.server import Session
 from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import Tick
 
 PROGRESS_S = 0.5
 PAUSED_PROGRESS_S = 7.0
@@ -41,11 +42,13 @@ class Work:
 
 @contextlib.contextmanager
 def report_progress(
-    session: Session, snapshot: Callable[[], dict[str, Any]], on_disconnect: Callable[[str, BaseException], None]
+    session: Session, snapshot: Callable[[], object], on_disconnect: Callable[[str, BaseException], None],
+    messages: Callable[[], Iterable[object]] | None = None,
 ) -> Iterator[None]:
     """Send the result of `snapshot` periodically during a `with` block, which must not send anything itself.
 
-    `on_disconnect` is called once if sending to the client fails.
+    `on_disconnect` is called once if sending to the client fails. `messages` returns what is sent, if the client gets
+    more than the snapshot, which TRANSFERS shows too.
     """
     stop = green.Event()
     session.progress = snapshot
@@ -55,9 +58,10 @@ def report_progress(
         try:
             while not stop.wait(coalesced(PAUSED_PROGRESS_S) if session.is_paused() else PROGRESS_S):
                 is_idle = session.is_paused() and session.peer.kind == "local" and time.monotonic() < due
-                if (current := snapshot()) != sent or not is_idle:
-                    session.part(wire.dump_json(current))
-                    sent, due = current, time.monotonic() + UNCHANGED_PROGRESS_S
+                for current in messages() if messages else [snapshot()]:
+                    if current != sent or not is_idle:
+                        session.part(wire.encode_body(current))
+                        sent, due = current, time.monotonic() + UNCHANGED_PROGRESS_S
         except errors.P2pfsError as error:
             on_disconnect("progress", error)
 
@@ -69,3 +73,8 @@ def report_progress(
         stop.set()
         reporter.join(FINAL_PART_TIMEOUT_S)
         group.close()
+
+
+def keeping_alive(session: Session) -> AbstractContextManager[None]:
+    """Like `report_progress`, for work that has nothing to report, and goes on if the client leaves."""
+    return report_progress(session, Tick, lambda name, error: None)

@@ -28,7 +28,7 @@ from p2pfs.disks.local_store import LocalStore
 from p2pfs.formats.ipld import multihash
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.multihash import Multihash
-from p2pfs.protocol import block_batch
+from p2pfs.protocol.block_verbs import DISCARD, MAX_TOKENS, Tokens
 
 log = logging.getLogger(__name__)
 
@@ -210,7 +210,7 @@ class Replicator:
         self._temp_dir = temp_dir
         self._renewals: weakref.WeakSet[LeaseRenewal] = weakref.WeakSet()
         self.uncommitted = uncommitted or Uncommitted()
-        self.uploads = ConcurrentUploads()
+        self.concurrent_uploads = ConcurrentUploads()
 
     def ownership_test(self, replicas: int) -> Callable[[Multihash], bool]:
         """Return a predicate for whether this node should hold a block. Native threads may call it."""
@@ -223,16 +223,17 @@ class Replicator:
 
     def put(
         self, cid: CID, data: memoryview, replicas: int, quorum: int, on_write: OnWrite,
-        hashed: IngestedLeaf | None = None, predictor: DedupPredictor | None = None,
+        hashed: IngestedLeaf | None = None, predictor: DedupPredictor | None = None, spared: Iterable[str] = (),
     ) -> Replicas:
         """Store a block durably on `replicas` nodes in rank order, replacing nodes that fail or hang with the next.
 
         Once `quorum` replicas exist, the rest get only a short grace period (docs/internals/COPIES.md). `hashed` is the
         result of an earlier local write, and `predictor` is the store's history with each member. Raises TooFewNodes,
-        or NoSpace if a node failed for lack of space.
+        or NoSpace if a node failed for lack of space. The `spared` members count as full.
         """
         me = self._cluster.id
         outcome = _BlockResult(cid, on_write)
+        outcome.failures.update((id, errors.NoSpace("it keeps its last space for clients")) for id in spared)
         if hashed is not None and hashed.is_local:
             outcome.record(me, hashed.token)
         elif hashed is not None and hashed.error is not None:
@@ -242,7 +243,7 @@ class Replicator:
             _QuorumWrite(
                 self._cluster, self._group, outcome, lambda id: self._put_at(id, cid, data, predictor), replicas, quorum
             ).run()
-        if len(outcome.holders) < quorum:
+        if not self._is_durable(outcome, quorum):
             raise self._quorum_error(quorum, outcome)
         return Replicas(tuple(outcome.holders), outcome.is_new)
 
@@ -250,7 +251,7 @@ class Replicator:
         self, blocks: Sequence[tuple[CID, memoryview]], replicas: int, quorum: int,
         on_write: OnWrite | None = None, predictor: DedupPredictor | None = None, copies: int = 0,
     ) -> list[Replicas | errors.P2pfsError]:
-        """Like `put` or `put_everywhere`, for blocks that fit in one PUTS together. Returns the outcome of each.
+        """Like `put` or `put_everywhere`, for blocks that fit in one request together. Returns the outcome of each.
 
         With `predictor`, members may first be asked which blocks they are missing. Without `on_write`, this method
         itself rolls back a block that fails for lack of space. `copies` is for `LocalStore.put_many`.
@@ -270,13 +271,22 @@ class Replicator:
         ]
         self._run_parallel([write.run for write in retries if write.has_candidate])
         results = [
-            Replicas(tuple(it.holders), it.is_new) if len(it.holders) >= quorum else self._quorum_error(quorum, it)
+            Replicas(tuple(it.holders), it.is_new) if self._is_durable(it, quorum) else self._quorum_error(quorum, it)
             for it in outcomes
         ]
         full = {it.cid for it, result in zip(outcomes, results, strict=True) if isinstance(result, errors.NoSpace)}
         if full:
             self.roll_back({id: [row for row in rows if row[0] in full] for id, rows in written.items()})
         return results
+
+    def _is_durable(self, outcome: _BlockResult, quorum: int) -> bool:
+        """Part-time members alone are enough only on their side of a partition, and not when the others are full."""
+        if len(outcome.holders) < quorum:
+            return False
+        if not outcome.failures:
+            return True
+        essential = {it.id for it in self._cluster.essential_members()}
+        return not essential.isdisjoint(outcome.holders) or essential.isdisjoint(outcome.failures)
 
     def _assign_blocks(
         self, blocks: Sequence[tuple[CID, memoryview]], targets: Sequence[int], quorum: int
@@ -329,11 +339,11 @@ class Replicator:
     def _send_batch(
         peer: PeerClient, blocks: list[tuple[CID, memoryview]], predictor: DedupPredictor | None
     ) -> Sequence[PutResult]:
-        put = peer.put_missing if predictor is not None and predictor.should_query(peer.member.id) else peer.put_blocks
+        asks_first = predictor is not None and predictor.should_query(peer.member.id)
         timeout_s = max(HEDGE_AFTER_S, GRACE_FACTOR * peer.mean_transfer_s)
         try:
             with green.deadline(timeout_s, "small blocks"):
-                return put(blocks)
+                return peer.put_missing(blocks) if asks_first else peer.put_replicas(blocks)
         except errors.DeadlinePassed:
             peer.avoid(f"did not take {len(blocks)} small blocks within {timeout_s:.1f} s")
             raise
@@ -363,7 +373,10 @@ class Replicator:
         peer = self._cluster.peer(id)
         if len(data) <= SMALL:
             return peer.put_small(cid, bytes(data))
-        token = None if predictor.should_query(id) and peer.renew_if_present(cid) else peer.put_block(cid, data)
+        is_present = predictor.should_query(id) and peer.renew_if_present(cid)
+        token = None if is_present else peer.put_replicas([(cid, data)])[0]
+        if isinstance(token, errors.P2pfsError):
+            raise token
         predictor.record(id, had=token is None)
         return token
 
@@ -416,9 +429,9 @@ class Replicator:
 
     @staticmethod
     def _roll_back_at(peer: PeerClient, blocks: list[tuple[CID, int]]) -> None:
-        for start in range(0, len(blocks), block_batch.MAX_TOKENS):
-            body = block_batch.pack_tokens(blocks[start : start + block_batch.MAX_TOKENS])
-            peer.call("bulk", lambda connection, body=body: connection.request("DISCARD", body=body))  # type: ignore[misc]
+        for start in range(0, len(blocks), MAX_TOKENS):
+            tokens = Tokens(blocks[start : start + MAX_TOKENS])
+            peer.call("bulk", lambda it: it.call(DISCARD, tokens))  # noqa: B023  called now
 
     def _quorum_error(self, quorum: int, outcome: _BlockResult) -> errors.P2pfsError:
         cid, holders, failures = outcome.cid, outcome.holders, outcome.failures
@@ -428,7 +441,10 @@ class Replicator:
             *(f"{cluster.name_of(id)}: {error}" for id, error in failures.items()),
             *(f"{state}: {cluster.names(ids)}" for state, ids in absent.items() if ids),
         ])
-        if any(isinstance(error, errors.NoSpace) for error in failures.values()):
+        is_full = any(isinstance(error, errors.NoSpace) for error in failures.values())
+        if len(holders) >= quorum:
+            return (errors.NoSpace if is_full else errors.TooFewNodes)(f"no always-on node took {cid} ({reasons})")
+        if is_full:
             return errors.NoSpace(f"{len(holders)} of the {quorum} nodes needed have free space for {cid} ({reasons})")
         return errors.TooFewNodes(
             f"{len(holders)} of the {quorum} nodes needed took {cid} ({reasons}); bring nodes back, "

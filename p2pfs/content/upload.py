@@ -18,7 +18,7 @@ from itertools import islice
 from typing import NamedTuple, Self, TypeVar
 
 from p2pfs import errors, green
-from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.cluster.cluster_view import Cluster, checked_life
 from p2pfs.config import Config
 from p2pfs.content.block_leases import interval_s, lease_s
 from p2pfs.content.ingest import Ingest, IngestArguments
@@ -163,6 +163,9 @@ class Upload:
         self._opened_at = since_boot_s()
         self._checked_at: float | None = None
         """When the copies were last found durable, or None before `finish`."""
+        self._life = uploads.cluster.life
+        """The `Cluster.life` in which that check began."""
+        self._asked = set[str]()
         self._borrowed: Content | None = None
         self._may_have_record = False
 
@@ -195,6 +198,11 @@ class Upload:
     def coding(self) -> Coding | None:
         """After `finish`, what the record must say about parity."""
         return self.ingest.coding or (Coding(self.policy) if self.policy.is_coded else None)
+
+    @property
+    def holders(self) -> set[str]:
+        """After `finish`, the members whose copies it may count on."""
+        return self.ingest.nodes | self._asked
 
     # --- writing -------------------------------------------------------------------------------------
 
@@ -233,6 +241,13 @@ class Upload:
             blocks += len(batch)
         return blocks
 
+    def include_walked(self, blocks: Sequence[dag.WalkedBlock]) -> None:
+        """Like `include`, for up to BATCH_SIZE blocks. They get as many replicas as if they had been written."""
+        holder_sets, missing = find_blocks(self._stripes, [block.cid for block in blocks])
+        if missing:
+            raise errors.NotFound(f"block {missing[0]} is on no reachable node")
+        self._include_located(zip(blocks, holder_sets, strict=True), self.policy.replicas)
+
     def include_all(self, roots: list[CID]) -> dict[CID, str]:
         """Like `include`, with shared requests for many roots. Returns the incomplete ones, each with the reason."""
         incomplete: dict[CID, str] = {}
@@ -251,7 +266,7 @@ class Upload:
         """Name content with blocks that other records keep until the commit. They are read only if one may be lost."""
         self._borrowed = content
 
-    def _include_located(self, batch: Iterable[tuple[dag.WalkedBlock, set[str]]]) -> None:
+    def _include_located(self, batch: Iterable[tuple[dag.WalkedBlock, set[str]]], wanted: int = 0) -> None:
         replicated = []
         for node, holders in batch:
             # The size of a root that is a leaf is not known without reading it.
@@ -259,22 +274,25 @@ class Upload:
                 self.ingest.add_stored_leaf(node.cid)
             else:
                 replicated.append((node.cid, holders))
-        self._ensure_quorum(replicated)
+        self._ensure_quorum(replicated, wanted)
 
-    def _ensure_quorum(self, batch: Sequence[tuple[CID, set[str]]]) -> None:
-        short = self._on_too_few_disks([cid for cid, _ in batch if not cid.is_identity])
+    def _ensure_quorum(self, batch: Sequence[tuple[CID, set[str]]], wanted: int = 0) -> None:
+        """Copy the blocks that lack the write quorum, or `wanted` replicas although members could take them."""
+        stored = [cid for cid, _ in batch if not cid.is_identity]
+        short = self._on_too_few_disks(stored, self.ingest.disk_copies if wanted else 0)
         for cid, holders in batch:
             # As in a store, replicas on draining members do not count, because those members are leaving.
-            replicas = len(holders.intersection(self._uploads.cluster.ranks(cid.shard)))
-            if replicas < self.ingest.quorum or cid in short:
+            replicas = len(holders.intersection(ranks := self._uploads.cluster.ranks(cid.shard)))
+            if replicas < max(self.ingest.quorum, min(wanted, len(ranks))) or cid in short:
                 self._replicate_again(cid)
             else:
-                self.ingest.add_existing(cid, replicas)
+                self.ingest.add_existing(cid, replicas, holders)
         self.ingest.join()
 
-    def _on_too_few_disks(self, cids: list[CID]) -> set[CID]:
-        """Return the blocks that lack the write quorum of a single machine, which counts disks."""
-        if (quorum := min(self._uploads.disk_quorum(), self._uploads.config().cluster.replicas)) == 1:
+    def _on_too_few_disks(self, cids: list[CID], wanted: int) -> set[CID]:
+        """Return the blocks that lack the write quorum of a single machine, which counts disks, or `wanted` disks."""
+        quorum = min(self._uploads.disk_quorum(), self._uploads.config().cluster.replicas)
+        if (quorum := max(quorum, min(wanted, sum(it.is_writable for it in self._stripes.here.disks.disks)))) == 1:
             return set()
         counts = self.ingest.local.count_copies([cid.multihash for cid in cids])
         return {cid for cid, count in zip(cids, counts, strict=True) if count < quorum}
@@ -297,10 +315,13 @@ class Upload:
 
     def finish(self) -> None:
         """End the writing: complete the stripes and their map, and return once every block is durable."""
+        cluster = self._uploads.cluster
         self.ingest.join()
+        life, self._asked = cluster.life, self._asked | cluster.reachable_ids()
         self.ingest.renew(self._replicate_again)
         self.ingest.join()
-        self._checked_at = since_boot_s()
+        self._checked_at, self._life = since_boot_s(), life
+        self._asked |= cluster.reachable_ids()
 
     def commit(self, record: Callable[[], T]) -> T:
         """Call `record`, which writes the pins or rows, and return its result. After a conflict, call this again."""
@@ -325,7 +346,11 @@ class Upload:
             leases_are_due = since_boot_s() - self._checked_at > interval_s(self._uploads.config().storage.gc_grace)
             self._check(is_due=leases_are_due or self.ingest.is_outdated)
         self._may_have_record = True  # even if the block raises
-        yield
+        outer = checked_life.set(min(self._life, checked_life.get(self._life)))
+        try:
+            yield
+        finally:
+            checked_life.reset(outer)
         self._check(is_due=self.ingest.is_outdated)
 
     def _check(self, is_due: bool) -> None:

@@ -13,7 +13,7 @@ from p2pfs.catalog import pin_versions
 from p2pfs.catalog.pins import PARTITIONS, Pin
 from p2pfs.catalog.protection import Protection
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
-from p2pfs.conversion.rules import Backlog
+from p2pfs.formats.stripes.status_records import Backlog
 from p2pfs.ledger.proposer import Proposer
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import Row, RowKey, Txn, value_of

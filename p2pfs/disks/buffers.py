@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
 from p2pfs import errors, green
-from p2pfs.base.spare_memory import Spares
+from p2pfs.base.buffer_reuse import Spares
 from p2pfs.disks.blocks import direct_io
 from p2pfs.protocol import wire
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
+import enum
 import errno
 import fcntl
 import os
@@ -12,8 +12,9 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.base.syncfs import full_sync_type, sync_file_system_of
 
-FORMAT = 32
+FORMAT = 64
 """The latest layout version of a data directory: 1, plus each feature below that an older node would damage."""
 WITH_LEDGER = 1
 """A node that does not know the ledger would garbage-collect the contents of buckets."""
@@ -25,7 +26,9 @@ WITH_PACKS = 8
 """A node that does not know packs would take the blocks in them for lost."""
 WITH_CUTS = 16
 """A node that does not know cut leaves could not read them."""
-NEW_FORMAT = 1 + WITH_PACKS
+WITH_LARGE_RECORDS = 32
+"""A node that knows only small blocks in packs would take the large ones, and the packs' tables, for damage."""
+NEW_FORMAT = 1 + WITH_PACKS + WITH_LARGE_RECORDS
 FORMAT_FILE = "format"
 LOCK_FILE = "lock"
 TEMP_SUFFIX = ".temp"
@@ -35,12 +38,24 @@ _upgrade_lock = threading.Lock()
 _NO_SPACE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EROFS, errno.EIO}
 LIMIT_ADVICE = "raise the limit of open files (LimitNOFILE, ulimit -n)"
 RESOURCE_ERRNOS = {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
-_LIBC = ctypes.CDLL(None, use_errno=True)
-_FULL_SYNC = {
-    0xEF53: "ext4", 0x58465342: "xfs", 0x9123683E: "btrfs", 0xF2F52010: "f2fs", 0x2FC12FC1: "zfs",
-    0xCA451A4E: "bcachefs", 0x794C7630: "overlay", 0x01021994: "tmpfs",
-}
-"""File systems with a working syncfs, by `f_type` of statfs(2). Overlay forwards each sync to its upper layer."""
+
+
+class Packing(enum.IntEnum):
+    """Which blocks a node may write to packs. The value is the version of its disks' markers."""
+
+    NONE = 1
+    SMALL = 2
+    ALL = 3
+
+    @property
+    def features(self) -> tuple[int, ...]:
+        """Those that a data directory needs for it."""
+        return (WITH_PACKS, WITH_LARGE_RECORDS)[: self - 1]
+
+    @classmethod
+    def of(cls, data_dir: str) -> Packing:
+        """Return what the format of a data directory allows."""
+        return max(it for it in cls if all(has_feature(data_dir, feature) for feature in it.features))
 
 
 def disk_error(operation: str, error: OSError) -> errors.P2pfsError:
@@ -92,27 +107,12 @@ def has_full_sync(path: str) -> bool:
     On FUSE, syncfs succeeds without doing anything, and on mergerfs so does fsync of a directory. The fallback is to
     sync each file after its rename, which makes the underlying file system's journal commit the name too.
     """
-    return _full_sync_type(path) is not None
-
-
-def has_atomic_renames(path: str) -> bool:
-    """Return whether the file system's type alone ensures that a power loss leaves a renamed file one of its names.
-
-    On ext4 that takes a journal, and an overlay may be on any file system. Raises OSError.
-    """
-    return _full_sync_type(path) not in (None, "ext4", "overlay")
+    return full_sync_type(path) is not None
 
 
 def is_copy_on_write(path: str) -> bool:
     """Return whether the file system needs free space to overwrite a file. Raises OSError."""
-    return _full_sync_type(path) in ("btrfs", "zfs", "bcachefs")
-
-
-def _full_sync_type(path: str) -> str | None:
-    statfs = (ctypes.c_ulong * 32)()  # larger than struct statfs, whose first field is f_type
-    if _LIBC.statfs(os.fsencode(path), statfs):
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), path)
-    return _FULL_SYNC.get(statfs[0] & 0xFFFFFFFF)
+    return full_sync_type(path) in ("btrfs", "zfs", "bcachefs")
 
 
 def file_system_type(path: str) -> str | None:
@@ -130,12 +130,6 @@ def file_system_type(path: str) -> str | None:
 def sync_file_system(path: str) -> None:
     """Make all writes to the file system at `path` durable, provided that it `has_full_sync`. Raises OSError."""
     _sync(sync_file_system_of, path, os.O_DIRECTORY)
-
-
-def sync_file_system_of(fd: int) -> None:
-    """Like `sync_file_system`, and report the write errors since `fd` was opened. Raises OSError."""
-    if _LIBC.syncfs(fd):  # `os.sync` waits for every disk of the machine and reports no errors
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 def write_all(fd: int, data: memoryview | bytes) -> None:

@@ -1,4 +1,4 @@
-"""Reads what is on the device instead of in the page cache, and remembers the sectors that are slow to fail."""
+"""Reads what is on the device instead of in the page cache. Remembers what is reread, and what is slow to fail."""
 
 from __future__ import annotations
 
@@ -14,10 +14,17 @@ from collections.abc import Hashable, Iterator
 PAGE_BYTES = 4096
 SLOW_S = 0.1
 """A failure that is quicker costs nothing to repeat, and may be that of a cable."""
+HISTORY_SIZE = 4096
+"""The number of recently read blocks to remember: at least this many, and at most twice as many."""
 
 
 class ReadFailed(OSError):
     """A file was opened, but its content cannot be read."""
+
+
+def set_direct(fd: int, is_direct: bool) -> None:
+    """Switch direct I/O on or off, and keep the other flags. Raises OSError."""
+    fcntl.fcntl(fd, fcntl.F_SETFL, fcntl.fcntl(fd, fcntl.F_GETFL) & ~os.O_DIRECT | os.O_DIRECT * is_direct)
 
 
 def read_into(fd: int, offset: int, into: memoryview) -> int:
@@ -28,13 +35,13 @@ def read_into(fd: int, offset: int, into: memoryview) -> int:
     """
     os.posix_fadvise(fd, offset, len(into), os.POSIX_FADV_DONTNEED)
     try:
-        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
+        set_direct(fd, True)
         return _fill(fd, offset, into)
     except OSError as error:
         if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):
             raise
     finally:
-        fcntl.fcntl(fd, fcntl.F_SETFL, 0)
+        set_direct(fd, False)
     return _fill(fd, offset, into)
 
 
@@ -80,6 +87,11 @@ class DatabaseEvictor:
         if self._fd is not None:
             os.close(self._fd)
             self._fd = None
+
+
+def whole_pages(length: int) -> int:
+    """Round a length or an offset up to a page boundary."""
+    return length + -length % PAGE_BYTES
 
 
 def pages_of(offset: int, length: int) -> range:
@@ -136,3 +148,20 @@ class BadSectors:
         """Call this when a file is gone."""
         with self._lock:
             self._failed.pop(file, None)
+
+
+class RecentReads:
+    """Tracks recently read blocks. Threads share it without a lock: a race costs only one more disk read."""
+
+    def __init__(self) -> None:
+        self._newer: set[int] = set()
+        self._older: set[int] = set()
+
+    def is_reread(self, block: Hashable) -> bool:
+        """Record a read of the block, and return whether it was read recently."""
+        key = hash(block)
+        was_read = key in self._newer or key in self._older
+        if len(self._newer) >= HISTORY_SIZE:
+            self._older, self._newer = self._newer, set()
+        self._newer.add(key)
+        return was_read

@@ -2,9 +2,9 @@
 
     blocks/3fa/3fa9...              a block, named by its hex sha2-256 digest as `sha256sum` prints it
     blocks/3fa/3fa9....blake3       a block named by another hash: blake3 or sha2-512
-    packs/5c01e2b7a944.pack         many small blocks (`packs/`)
+    packs/5c01e2b7a944.pack         many blocks (`packs/`)
     temp/3/17                       a block being written; deleted at each start
-    incoming/3fa9...                a block that waits for a shared sync (`blocks/group_commit.py`)
+    incoming/3fa9...                a block that an older version was writing (`migrate/incoming.py`)
     index/data_dir.sqlite           the index of the blocks on one disk (`index/block_index.py`)
     recent/1                        the write-ahead log of an older version (`migrate/write_ahead_log.py`)
     quarantine/3fa9....1750000000   a corrupt replica, with the Unix time of its discovery

@@ -1,4 +1,15 @@
-"""Gives greenlets access to the local block store, by running each call as a job in a native thread."""
+"""Gives greenlets access to the local block store, by running each call as a job in a native thread.
+
+A write goes on from here to its sync as follows:
+
+1. `blocks/io_jobs.py`, `ingest_leaf`: hashes a leaf, and ends there unless this node owns it.
+2. `set/multi_store.py`, `put_many`: chooses the disks. A sole `data_dir` is written in the same job. Otherwise
+   `write_copies` in `set/disk_copies.py` gives each disk a job in that disk's threads, and waits for them.
+3. `blocks/disk_store.py`, `put_many`: makes sure that the disk's usage is known.
+4. `blocks/block_writer.py`, `put_many`: renews the blocks that exist, reserves space, and chooses a pack or a file.
+5. `packs/appender.py`, `append`: gives all who wait for the pack one write and one sync. Or `blocks/blockfile.py`,
+   `write_files`: syncs each file and its directory.
+"""
 
 from __future__ import annotations
 
@@ -32,12 +43,14 @@ DISK_TIMEOUT_S = 300.0
 class LocalStore:
     """The node's block store, and the native threads that its calls run in."""
 
-    def __init__(self, store: MultiDiskStore, threads: int) -> None:
+    def __init__(self, store: MultiDiskStore, threads: int, on_corrupt: Callable[[Multihash], None]) -> None:
+        """`on_corrupt` is called on the hub when a read finds a corrupt replica. It must not block."""
         self.store = store
         self.disks = 0
         """See `busy_disks`."""
-        self.on_corrupt: Callable[[Multihash], None] | None = None
-        """Called on the hub when a read finds a corrupt replica, to have it fetched again. Must not block."""
+        self._on_corrupt = on_corrupt
+        self.changes = green.Signal()
+        """Notified after each job, since any may change blocks, indexes or files, and when a disk changes by itself."""
         self._disk = green.NativePool("disk", threads)
         self._group = green.Group("local")
         self._small_puts: Batcher[Block, int | None] = Batcher(
@@ -48,6 +61,13 @@ class LocalStore:
 
     def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run an arbitrary job in the disk's thread pool."""
+        try:
+            return self._disk.run(job, *args, **kwargs)
+        finally:
+            self.changes.notify()
+
+    def run_check(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Like `run`, for a routine check. It notifies nobody, or the idle loops would keep each other awake."""
         return self._disk.run(job, *args, **kwargs)
 
     def grow(self, threads: int) -> None:
@@ -68,7 +88,7 @@ class LocalStore:
 
     def steps(self, items: Iterator[T]) -> Iterator[T]:
         """Advance an iterator that blocks, in a job for each item."""
-        while step := self._disk.run(lambda: list(itertools.islice(items, 1))):
+        while step := self.run(lambda: list(itertools.islice(items, 1))):
             yield from step
 
     def verify_packs(self, shard: int) -> Iterator[Checked]:
@@ -80,17 +100,17 @@ class LocalStore:
 
     def _read(self, read: Callable[[Multihash, memoryview], int], block: Multihash, into: memoryview) -> int:
         try:
-            return self._disk.run(read, block, into)
+            return self.run(read, block, into)
         except errors.Corrupt:
             self._report_corrupt(block)
             raise
 
     def read_small(self, blocks: Sequence[Multihash], scratch: memoryview) -> list[bytes | errors.P2pfsError]:
-        """Read and verify small blocks in one job (`jobs.read_small`), each with its own result or error.
+        """Read and verify small blocks in one job (`io_jobs.read_small`), each with its own result or error.
 
         `scratch` is a pool buffer.
         """
-        outcomes = self._disk.run(read_small, self.store, blocks, scratch)
+        outcomes = self.run(read_small, self.store, blocks, scratch)
         for block, outcome in zip(blocks, outcomes, strict=True):
             if isinstance(outcome, errors.Corrupt):
                 self._report_corrupt(block)
@@ -98,7 +118,7 @@ class LocalStore:
 
     def read_many(self, slots: Sequence[Block]) -> list[int | errors.P2pfsError]:
         """See `BlockStore.read_many`. It takes one job."""
-        outcomes = self._disk.run(self.store.read_many, slots)
+        outcomes = self.run(self.store.read_many, slots)
         for (block, _), outcome in zip(slots, outcomes, strict=True):
             if isinstance(outcome, errors.Corrupt):
                 self._report_corrupt(block)
@@ -111,7 +131,7 @@ class LocalStore:
 
         Returns the indexes of those that could not be read. `scratch` is a pool buffer.
         """
-        failures = self._disk.run(read_each, self.store, blocks, scratch, use)
+        failures = self.run(read_each, self.store, blocks, scratch, use)
         for index, error in failures.items():
             if isinstance(error, errors.Corrupt):
                 self._report_corrupt(blocks[index])
@@ -119,8 +139,7 @@ class LocalStore:
 
     def _report_corrupt(self, block: Multihash) -> None:
         metrics.BLOCKS_CORRUPT.inc()
-        if self.on_corrupt is not None:
-            self.on_corrupt(block)
+        self._on_corrupt(block)
 
     def recount(self) -> None:
         """Recount the disk usage in a native thread. Raises Busy, and any error from scanning the disk."""
@@ -140,7 +159,7 @@ class LocalStore:
             raise errors.Busy("local storage is being counted after an unclean stop; try again in a moment")
         try:
             if is_needed():
-                self._disk.run(self.store.recount)
+                self.run(self.store.recount)
         finally:
             self._recount_lock.release()
 
@@ -152,7 +171,7 @@ class LocalStore:
         self.await_recount()
         if len(data) <= SMALL:
             return self._small_puts.submit((block, memoryview(bytes(data))), DISK_TIMEOUT_S)
-        token = self._disk.run(self.store.put, block, data, is_verified)
+        token = self.run(self.store.put, block, data, is_verified)
         count_write(token, len(data))
         return token
 
@@ -164,7 +183,7 @@ class LocalStore:
                 f"{MAX_WRITE_JOBS} batches of small blocks have been waiting for the disk for {DISK_TIMEOUT_S:g} s"
             )
         try:
-            outcomes = self._disk.run(self.store.put_many, blocks, is_verified, copies=copies)
+            outcomes = self.run(self.store.put_many, blocks, is_verified, copies=copies)
         finally:
             self._batches.release()
         for (_, data), outcome in zip(blocks, outcomes, strict=True):
@@ -172,21 +191,23 @@ class LocalStore:
                 count_write(outcome, len(data))
         return outcomes
 
-    def hash_leaf(self, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]) -> IngestedLeaf:
-        """Hash an in-memory leaf, and store it if it belongs on this node. Takes at most one job."""
+    def hash_and_store_leaf(
+        self, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]
+    ) -> IngestedLeaf:
+        """Hash an in-memory leaf, and store it durably if it belongs on this node. Takes at most one job."""
         self.await_recount()
         if len(view) <= SMALL:  # hashing takes microseconds, less than starting a job
             return ingest_leaf(self.put, view, hash_code, is_owned)
-        hashed = self._disk.run(ingest_leaf, self.store.put, view, hash_code, is_owned)
+        hashed = self.run(ingest_leaf, self.store.put, view, hash_code, is_owned)
         count_write(hashed.token, len(view))
         return hashed
 
-    def hash_leaf_from(
+    def hash_and_store_file_leaf(
         self, fd: int, offset: int, view: memoryview, hash_code: int, is_owned: Callable[[Multihash], bool]
     ) -> IngestedLeaf:
         """Read a leaf from a file, hash it, and store it if it belongs on this node, all in one job."""
         self.await_recount()
-        hashed = self._disk.run(ingest_file_leaf, fd, offset, self.store, view, hash_code, is_owned)
+        hashed = self.run(ingest_file_leaf, fd, offset, self.store, view, hash_code, is_owned)
         count_write(hashed.token, len(view))
         return hashed
 
@@ -196,8 +217,8 @@ class LocalStore:
         A reader that has not found a block asks about it alone, so that query does not rely on the index.
         """
         if len(blocks) == 1 and not renew:
-            return [self._disk.run(self.store.search, blocks[0])]
-        return self._disk.run(lambda: [self.store.has(block, renew) for block in blocks])
+            return [self.run(self.store.search, blocks[0])]
+        return self.run(self.store.have, blocks, renew)
 
     def indexed(self, blocks: Collection[Multihash]) -> set[Multihash]:
         """Return those of the blocks that a block index lists, or whose files exist if there is none. This blocks."""
@@ -205,11 +226,11 @@ class LocalStore:
 
     def count_copies(self, blocks: Sequence[Multihash]) -> list[int]:
         """Return on how many of this node's disks each block is, in one job."""
-        return self._disk.run(lambda: list(map(self.store.count_copies, blocks)))
+        return self.run(lambda: list(map(self.store.count_copies, blocks)))
 
     def discard(self, blocks: Sequence[tuple[Multihash, int]]) -> int:
         """Delete the blocks that were not renewed since their tokens were issued, in one job. Returns the number."""
-        return self._disk.run(lambda: sum(self.store.discard(block, token) for block, token in blocks))
+        return self.run(lambda: sum(self.store.discard(block, token) for block, token in blocks))
 
     def usage(self) -> Usage:
         """Return the disk usage of the block store."""

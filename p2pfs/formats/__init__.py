@@ -1,1 +1,1 @@
-"""How content and records are encoded, named and ranked. All of it is pure: values in, values out."""
+"""How content and records are encoded, named and ranked. It is pure, except that `crypt/` draws random bytes."""

@@ -1,8 +1,9 @@
 """Converts between parsed JSON and records, which are named tuples. A record's annotations say what is valid.
 
-A field is a `str`, `int`, `float`, `bool`, `CID` or `Literal`; a list, tuple or dictionary of fields; a record; `Any`;
-or one of these `| None`. It may be omitted if it has a default, as older versions omit later fields. `Annotated` adds
-limits, which are functions that return the value or raise `Invalid`, and the markers `Key`, `REQUIRED` and `INLINE`.
+A field is a `str`, `int`, `float`, `bool`, `CID` or `Literal`; a list, tuple or dictionary of fields; a record; a class
+with `to_wire` and `from_wire`; `Any`; or one of these `| None`. It may be omitted if it has a default, as older
+versions omit later fields. `Annotated` adds limits, which are functions that return the value or raise `Invalid`, and
+the markers `Key`, `ParsedBy`, `REQUIRED` and `INLINE`.
 A lambda in an annotation cannot see the names of its module: put it into an alias.
 """
 
@@ -13,7 +14,7 @@ import re
 import types
 import typing
 from collections.abc import Callable, Sized
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple, TypeVar, cast
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID
@@ -27,6 +28,7 @@ REQUIRED = "required"
 """Marks a field that every version sends, so that its default never stands in for it."""
 INLINE = "inline"
 """Marks a record whose fields are those of the enclosing object."""
+_PLAIN = {str, int, float, bool, type(None)}
 _KINDS = {
     str: "a string", int: "a whole number", float: "a number", bool: "true or false", list: "an array",
     dict: "an object",
@@ -37,6 +39,12 @@ class Key(NamedTuple):
     """Marks a field that has another name in JSON."""
 
     name: str
+
+
+class ParsedBy(NamedTuple):
+    """Marks a field that has a parser of its own. It comes first, and replaces all limits."""
+
+    parse: Check
 
 
 class Invalid(Exception):
@@ -94,25 +102,68 @@ def decode(
     return result
 
 
-def encode(value: Any) -> Any:
-    """Convert a value to what JSON can hold: records become dictionaries, tuples lists, and CIDs text."""
-    if isinstance(value, CID):
-        return str(value)
-    if hasattr(value, "_asdict"):
+def encode(value: Any, *, is_sparse: bool = False) -> Any:
+    """Convert a value to what JSON can hold: records become dictionaries, tuples lists, and CIDs text.
+
+    With `is_sparse`, a field that has its default is left out, so that an older node is not asked about it.
+    """
+    return value if type(value) in _PLAIN else _encoder(value.__class__, is_sparse)(value)
+
+
+@functools.cache
+def _encoder(kind: Any, is_sparse: bool) -> Callable[[Any], Any]:
+    """All that depends on the class is decided once, since a listing encodes a million rows."""
+    def convert(item: Any) -> Any:
+        return item if type(item) in _PLAIN else _encoder(item.__class__, is_sparse)(item)
+
+    if kind is CID:
+        return str
+    if hasattr(kind, "to_wire"):
+        return cast(Check, kind.to_wire)
+    if issubclass(kind, dict):
+        return lambda value: {key: convert(item) for key, item in value.items()}
+    if not hasattr(kind, "_fields"):
+        return (lambda value: list(map(convert, value))) if issubclass(kind, list | tuple) else lambda value: value
+    keys = [_keys(kind).get(name, name) for name in kind._fields]
+    omissible = _omissible(kind) if is_sparse else {}
+    defaults = {key: omissible[name] for name, key in zip(kind._fields, keys, strict=True) if name in omissible}
+
+    def convert_record(record: Any) -> dict[str, Any]:
         result: dict[str, Any] = {}
-        keys = _keys(value.__class__)
-        for name, item in value._asdict().items():
-            if key := keys.get(name, name):
-                result[key] = encode(item)
+        for key, item in zip(keys, record, strict=False):
+            if defaults and key in defaults and item == defaults[key]:
+                continue
+            if type(item) in _PLAIN:
+                result[key] = item
+            elif key:
+                result[key] = convert(item)
             else:
-                result |= encode(item)
+                result |= convert(item)
         return result
-    return [encode(item) for item in value] if isinstance(value, list | tuple) else value
+
+    return convert_record
+
+
+@functools.cache
+def _omissible(record: Any) -> dict[str, Any]:
+    """Return the defaults that a decoder fills in."""
+    return {name: it for name, it in record._field_defaults.items() if REQUIRED not in _marks(_hints(record)[name])}
 
 
 @functools.cache
 def _hints(record: type) -> dict[str, Any]:
     return typing.get_type_hints(record, include_extras=True)
+
+
+def marks_of(shape: type) -> dict[str, tuple[Any, ...]]:
+    """Return what `Annotated` adds to each field of a record. Other types have no fields."""
+    return {name: _marks(hint) for name, hint in _hints(shape).items()} if hasattr(shape, "_fields") else {}
+
+
+def hint_of(record: type, field: str) -> type[Any]:
+    """Return the type of a record's field, without what `Annotated` adds."""
+    hint = _hints(record)[field]
+    return cast(type, hint.__origin__ if _marks(hint) else hint)
 
 
 def _marks(hint: Any) -> tuple[Any, ...]:
@@ -137,6 +188,8 @@ def _all_keys(record: type) -> list[str]:
 def _decoder(hint: Any, strict: bool) -> Check:
     origin, inner = typing.get_origin(hint), typing.get_args(hint)
     if origin is Annotated:
+        if isinstance(inner[1], ParsedBy):
+            return inner[1].parse
         first = _exactly(int) if inner[0] is int else _decoder(inner[0], strict)
         return _chain(first, *filter(callable, inner[1:]))
     if origin in (types.UnionType, typing.Union):
@@ -152,6 +205,8 @@ def _decoder(hint: Any, strict: bool) -> Check:
         return _sequence(origin, items, is_repeated=origin is list or ... in inner)
     if hint is CID:
         return _cid
+    if hasattr(hint, "from_wire"):
+        return cast(Check, hint.from_wire)
     if hasattr(hint, "_fields"):
         return _record(hint, strict)
     if hint is int and strict:
@@ -170,12 +225,20 @@ def _chain(*checks: Check) -> Check:
 
 def _exactly(kind: type) -> Check:
     allowed = (float, int) if kind is float else (kind,)  # not isinstance: a bool is an int in Python but not in JSON
-    return satisfies(lambda it: type(it) in allowed, _KINDS.get(kind, "absent"))
+
+    def check(value: Any) -> Any:
+        if type(value) not in allowed:
+            raise Invalid(f"must be {_KINDS.get(kind, 'absent')}")
+        return value
+
+    return check
 
 
 def _text(value: Any) -> Any:
     if type(value) is not str:
         raise Invalid("must be a string")
+    if value.isascii():
+        return value
     try:  # JSON allows lone surrogates, which cannot be printed. Accept those that escape the bytes of a file name.
         value.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:

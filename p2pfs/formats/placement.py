@@ -5,7 +5,7 @@ draws rank the members (Thaler and Ravishankar, "Using name-based mappings to in
 becomes the score `-weight / ln(u)`, highest first (Schindelhauer and Schomaker, "Weighted distributed hash tables",
 2005). A member therefore wins in proportion to its weight, and a weight change moves only that member's shards.
 
-There are two additions:
+There are three additions:
 
 - Stratified draws. With independent draws, a member of twenty would too often miss its share of the 4096 shards by 10
   %. So a member's 4096 hashes are sorted, and `u` comes from the rank instead of the hash: each member draws each of
@@ -14,6 +14,8 @@ There are two additions:
   deviation from a fair share is then 9 % instead of 16 %. Dealing shards out in turn would be even, but a change to one
   member would move other members' shards. Clusters of many hundreds would need more shards.
 - Zones. The best member of each zone comes first, then each zone's second, and so on. Each pass is ordered by score.
+- Part-time members, which may all be off at once. The best of them keeps its rank, unless that is the first, and the
+  others come after all members that are always on.
 
 With several owners per shard, shares follow unequal weights only approximately: no member owns two replicas of a shard,
 so heavier members get slightly less. If there are no more zones than owners, every zone gets the same share regardless
@@ -31,6 +33,8 @@ from typing import NamedTuple
 import xxhash
 
 SHARDS = 4096
+PART_TIME_ZONE = "(part-time)"
+"""The zone of all members with `[node] always_on = no`. No configuration can give another one this name."""
 _PREFIXES = [shard.to_bytes(2, "big") for shard in range(SHARDS)]
 
 
@@ -84,6 +88,7 @@ class Placement:
         self._zones = [member.zone or index for index, member in enumerate(members[: self._owner_count])]
         # If all share one zone, or each has its own, the order by score already respects zones.
         self._has_zones = 1 < len(set(self._zones)) < self._owner_count
+        self._part_time = {index for index, zone in enumerate(self._zones) if zone == PART_TIME_ZONE}
         self._weights = [member.weight for member in members[: self._owner_count]]
         self._orders: list[array[int] | None] = [None] * SHARDS
 
@@ -104,6 +109,8 @@ class Placement:
         ranked = sorted(range(self._owner_count), key=scores.__getitem__)
         if self._has_zones:
             ranked = self._interleave_zones(ranked)
+        if 0 < len(self._part_time) < self._owner_count:
+            ranked = self._demote_part_time(ranked)
         weightless = range(self._owner_count, len(self._ids))
         return ranked + sorted(weightless, key=lambda index: self._member_draws[index][shard]) if weightless else ranked
 
@@ -119,6 +126,12 @@ class Placement:
                 passes.append([])
             passes[turn].append(index)
         return [index for turn in passes for index in turn]
+
+    def _demote_part_time(self, ranked: list[int]) -> list[int]:
+        best, *others = (index for index in ranked if index in self._part_time)
+        always_on = [index for index in ranked if index not in self._part_time]
+        always_on.insert(max(1, ranked.index(best)), best)
+        return always_on + others
 
     def order(self, shard: int) -> tuple[str, ...]:
         """Return all member ids, the first owner first and those of weight 0 last."""

@@ -18,6 +18,7 @@ VERDICTS = ("healthy", "degraded", "at-risk", "lost")
 """Ordered from best to worst."""
 MAX_PROBLEMS = 32
 """Limit on the problems that one node reports."""
+MAX_TEXT_CHARS = 512
 MAX_PROBLEM_CHARS = 1000
 OBJECTS_FOLLOW = ". The objects are "
 """Precedes the names of objects at the end of a problem's text, which anonymous callers do not get."""
@@ -120,3 +121,20 @@ def lost_problem(what: str, absent: Sequence[str]) -> Problem:
         f"{what}; {bring_back}if you have the disks of a dead or forgotten member, read them with `p2pfs-cli disk "
         "recover PATH...`; failing that, store the affected files again"
     ), (Advice("recover-disks"), Advice("store-again")))
+
+
+class WorkerState(NamedTuple):
+    """One kind of background work of a node."""
+
+    name: str
+    state: str
+    """`running`, `failing`, or `off` if the node has no use for it."""
+    progress: str
+    errors: int
+    """Its failures since the node started."""
+    last_error: str
+
+
+def printable_text(text: str) -> str:
+    """Shorten a path or reason to one line that JSON, a terminal and a metric label can all carry."""
+    return "".join(char if char.isprintable() else "?" for char in text[:MAX_TEXT_CHARS])

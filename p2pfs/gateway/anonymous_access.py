@@ -11,20 +11,21 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.access.principal import ANONYMOUS
+from p2pfs.admin.status_verbs import Explanation, Placement, Status
 from p2pfs.buckets.names import SCHEME, split_name, split_version
 from p2pfs.buckets.rows import OBJECT, BucketInfo, to_object
-from p2pfs.client.answers import Entry, Explanation, Placement, Stat, Transfer
 from p2pfs.client.argument_checks import Ref, ref_text
-from p2pfs.client.reports import Status
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.formats.ipld.cid import begins_with_cid
 from p2pfs.formats.problems import OBJECTS_FOLLOW
 from p2pfs.gateway.common.caller_node import CallerNode, Checks
 from p2pfs.gateway.common.node_client import NodeClient, Resolved
-from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
+from p2pfs.gateway.s3.policy_context import HEADER_KEYS, decide_for, global_value
 from p2pfs.ledger.rows import RowKey
+from p2pfs.pins.verbs import Entry, Stat
 from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.access.policy_conditions import Value, tag_value
+from p2pfs.transfers.verbs import Transfer
 
 
 class AnonymousChecks(Checks):
@@ -122,7 +123,7 @@ class GuardedNode(CallerNode):
             self._require("GetObject", ref_text(ref))
         return super().explain(ref)
 
-    def ls(self, ref: Ref, *, recursive: bool = False) -> ResponseStream[Entry, bytes]:
+    def ls(self, ref: Ref, *, recursive: bool = False) -> ResponseStream[Entry, None]:
         """List entries, omitting objects that the caller may not read, because a CID gives access to the content."""
         entries = super().ls(ref, recursive=recursive)
         if not self._may_be_object(ref_text(ref)):
@@ -130,9 +131,8 @@ class GuardedNode(CallerNode):
         self._require("ListBucket", ref_text(ref))
         bucket = split_name(ref_text(ref))[0]
 
-        def readable() -> Generator[Entry, None, bytes]:
+        def readable() -> Generator[Entry, None, None]:
             yield from (it for it in entries if self._checks.allows("GetObject", bucket, it.name))
-            return entries.end
 
         return ResponseStream(readable())
 

@@ -10,16 +10,15 @@ from p2pfs import errors
 from p2pfs.access.principal import Principal
 from p2pfs.buckets.names import SCHEME
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.common.authentication import token_of
 from p2pfs.gateway.common.caller_node import Checks
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.addressing import S3Address
-from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.auth.key_limits import UPLOAD_INPUTS
-from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS
+from p2pfs.gateway.common.token_auth import token_of
+from p2pfs.gateway.s3 import authorization
+from p2pfs.gateway.s3.authorization import UPLOAD_INPUTS
 from p2pfs.gateway.s3.operations import OPERATIONS
-from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.policy_context import HEADER_KEYS
+from p2pfs.gateway.s3.request import S3Address, S3Request
 from p2pfs.s3_formats.error_codes import S3Error
 
 _RIGHTS = {it.action: it.right for it in sorted(OPERATIONS, key=lambda it: it.right.value)}
@@ -56,7 +55,7 @@ class KeyChecks(Checks):
         return authorization.listing_bound(request, action, prefix) or prefix
 
     def may_show(self, name: str) -> bool:
-        """Allow it, since the listing was authorized. `files/redaction.py` hides the CID."""
+        """Allow it, since the listing was authorized. `redact` in `files/file_entries.py` hides the CID."""
         return True
 
     def may_list_bucket(self, bucket: str) -> bool:

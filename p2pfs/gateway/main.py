@@ -1,4 +1,4 @@
-"""The entry point of a gateway process. `p2pfs/node/gateway_process.py` starts, configures and stops it."""
+"""The entry point of a gateway process. `p2pfs/node/gateway_supervisor.py` starts, configures and stops it."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ from p2pfs import green
 from p2pfs.base import logs, out_of_memory
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.settings import GatewaySettings
-from p2pfs.gateway.common.siblings import SIBLINGS
+from p2pfs.gateway.common.sibling_processes import SIBLINGS
 from p2pfs.gateway.http.access_log import ACCESS_LOG
 from p2pfs.gateway.http.proxies import Proxies
-from p2pfs.gateway.http.server import HttpServer, tls_context
-from p2pfs.gateway.http.threads import BODY_THREADS, SPOOL
+from p2pfs.gateway.http.server import MAX_REQUESTS, HttpServer, tls_context
+from p2pfs.gateway.http.threads_and_buffers import BODY_THREADS, SPOOL
 from p2pfs.gateway.web.event_stream import FEED
 from p2pfs.net.pacing.spool import SpoolLimits
 from p2pfs.net.pem import load_chain
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 log = logging.getLogger(__name__)
 
 LISTENER_FD = 3
+REPORT_S, IDLE_REPORT_S = 1.0, 4.0
+"""The intervals of counts and heartbeats, with and without clients."""
 
 
 def main() -> None:
@@ -49,13 +51,14 @@ def main() -> None:
     tls = tls_context() if config["tls_cert"] or config.get("auto_https") else None
     node = NodeClient(config["control"], BODY_THREADS)
     app = _create_app(config["section"], node)
-    server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls, config["requests"])
+    server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls)
 
     def configure(config: GatewaySettings) -> None:
         logs.set_up(config["log_level"], config["log_format"])
         ACCESS_LOG.configure(config["access_log"])
         app.configure(config)
         SPOOL.limits = SpoolLimits(**config["spool"])
+        server.requests.resize(min(MAX_REQUESTS, config["requests"]))
         server.proxies = Proxies(config["trusted_proxies"])
         server.is_plain_on_loopback = bool(config.get("auto_https"))
         if tls is not None:
@@ -74,19 +77,18 @@ def main() -> None:
         drain()
         os._exit(0)  # stdin is still open, so the process would otherwise stay alive without accepting connections
 
-    def check_accepting() -> float:
+    def report() -> green.Pause:
         if any(worker.name == "http/accept" for worker in green.failing_workers()):
             terminate()
         SIBLINGS.send_heartbeat(server.accept_error)
-        return 1.0
+        SIBLINGS.report_counts()
+        return REPORT_S if server.has_connections else green.Idle(REPORT_S, IDLE_REPORT_S)
 
     configure(config)
     gc.freeze()  # these objects live forever, and scanning them would block all requests for 20 ms
-    check_accepting()
+    report()
     server.start()
-    group = green.Group("process")
-    group.loop("check", check_accepting)
-    group.loop("counts", SIBLINGS.report_counts)
+    green.Group("process").loop("report", report, wakes_on=[server.changes])
     green.on_signal(signal.SIGTERM, terminate)
     while (changed := _parse_config(green.run_once("parent-pipe", parent_pipe.readline))) is not None:
         configure(changed)

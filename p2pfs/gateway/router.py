@@ -21,12 +21,12 @@ from p2pfs import errors
 from p2pfs.access.principal import ANONYMOUS, NO_RIGHTS, Principal
 from p2pfs.gateway import api
 from p2pfs.gateway.anonymous_access import GuardedNode
-from p2pfs.gateway.common.authentication import PRINCIPAL, Authenticator, isolate
 from p2pfs.gateway.common.caller_node import AllowAll, CallerNode
 from p2pfs.gateway.common.error_status import ERROR_TOKEN, error_response
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.common.settings import GatewaySettings
+from p2pfs.gateway.common.token_auth import PRINCIPAL, Authenticator, isolate
 from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import REFUSAL, refuse_overload

@@ -22,16 +22,15 @@ from p2pfs import errors
 from p2pfs.buckets.names import is_bucket_name
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common import html_template
-from p2pfs.gateway.common.authentication import has_session_cookie
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.settings import GatewaySettings
+from p2pfs.gateway.common.token_auth import has_session_cookie
 from p2pfs.gateway.http import access_log, metrics
 from p2pfs.gateway.http.server import FIELDS, refuse_overload
-from p2pfs.gateway.s3.addressing import S3Address, decode_key
-from p2pfs.gateway.s3.auth import authorization
+from p2pfs.gateway.s3 import authorization
 from p2pfs.gateway.s3.handlers import cors, get_object
-from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.request import S3Address, S3Request, decode_key
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats.error_codes import ERROR_CODES, S3Error, code_for

@@ -8,9 +8,10 @@ import re
 from collections.abc import Mapping
 from typing import Annotated, Any, NamedTuple
 
-from p2pfs.formats.json_records import at_most, encode
+from p2pfs.formats.json_records import at_most
 from p2pfs.formats.problems import VERDICTS, without_amounts
-from p2pfs.protocol import wire
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.verbs import NOTHING, Verb
 
 MAX_TOPICS = 64
 PATIENCE = 15
@@ -75,11 +76,6 @@ class TargetState(NamedTuple):
     """Why this member could not deliver the alert that is due."""
     started: float = 0.0
     """When the member started, as Unix time."""
-
-
-def to_wire(by_target: Mapping[str, Notice | TargetState]) -> bytes:
-    """Encode records as JSON."""
-    return wire.dump_json({target: encode(it) for target, it in by_target.items()})
 
 
 def senders(states: Mapping[str, TargetState]) -> set[str]:
@@ -159,3 +155,6 @@ class Alert(NamedTuple):
         data = "\n".join(self.summary or self.reasons).encode(errors="replace")
         rest = "…\n`p2pfs-cli status` shows the rest." * (len(data) > MAX_TEXT_BYTES)
         return data[:MAX_TEXT_BYTES].decode(errors="ignore") + rest
+
+
+ALERT_STATES = Verb("ALERTS state", NOTHING, dict[str, TargetState], Right.ADMINISTER)

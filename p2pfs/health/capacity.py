@@ -10,9 +10,9 @@ import math
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
-from p2pfs.content.stripes.rules.survival import Survival
-from p2pfs.disks.disk_report import DiskReport
+from p2pfs.disk_health.verbs import DiskReport
 from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes.status_records import Survival
 from p2pfs.protocol.wire import MAX_BLOCK
 
 _TOLERANCE = 0.01
@@ -35,14 +35,18 @@ class NodeSpace(NamedTuple):
 
     weight: float
     disks: tuple[DiskSpace, ...]
+    is_part_time: bool = False
 
     @classmethod
-    def of(cls, weight: float, used: int, free: int, disks: Iterable[DiskReport]) -> NodeSpace:
+    def of(
+        cls, weight: float, used: int, free: int, disks: Iterable[DiskReport], is_part_time: bool = False
+    ) -> NodeSpace:
         """Divide a member's free space among its disks. Those on one device each report all of its space."""
         if not (working := [it for it in disks if it.is_working]):
-            return cls(weight, (DiskSpace(1, used, max(0, free)),))
+            return cls(weight, (DiskSpace(1, used, max(0, free)),), is_part_time)
         share = min(1, free / max(1, sum(it.free_bytes for it in working)))
-        return cls(weight, tuple(DiskSpace(max(1, it.size), it.used_bytes, it.free_bytes * share) for it in working))
+        spaces = tuple(DiskSpace(max(1, it.size), it.used_bytes, it.free_bytes * share) for it in working)
+        return cls(weight, spaces, is_part_time)
 
     def without_full_disks(self) -> NodeSpace:
         """Return it with only the disks that have space for a block."""
@@ -63,19 +67,44 @@ class Layout(NamedTuple):
 
 def usable_bytes(nodes: Sequence[NodeSpace], layout: Layout) -> int:
     """Return the bytes of large files that still fit with this layout."""
+    return _fill(nodes, layout)[0]
+
+
+def part_time_bytes(nodes: Sequence[NodeSpace], layout: Layout) -> int:
+    """Return how much of the part-time members' space those files would take."""
+    return _fill(nodes, layout)[1]
+
+
+def _as_one_domain(nodes: Sequence[NodeSpace]) -> list[NodeSpace]:
+    """Return the members with all part-time ones as one."""
+    part_time, others = [it for it in nodes if it.is_part_time], [it for it in nodes if not it.is_part_time]
+    if not part_time or not others:
+        return [it._replace(is_part_time=False) for it in nodes]
+    disks = tuple(
+        disk._replace(weight=node.weight * disk.weight / sum(it.weight for it in node.disks))
+        for node in part_time if node.weight for disk in node.disks
+    )
+    return [*others, NodeSpace(sum(it.weight for it in part_time), disks, True)]
+
+
+def _fill(nodes: Sequence[NodeSpace], layout: Layout) -> tuple[int, int]:
+    nodes = _as_one_domain(nodes)
     if (stride := len(nodes) // max(_MAX_NODES, 3 * layout.policy.width)) > 1:
         sample = sorted(nodes, key=lambda it: sum(map(_free, it.disks)))[stride // 2 :: stride]
-        return usable_bytes(sample, layout) * len(nodes) // len(sample)
+        content, taken = _fill(sample, layout)
+        return content * len(nodes) // len(sample), taken
     unused = MAX_BLOCK if layout.policy.is_coded else 0  # a stripe is begun only on disks that are not full
     free = [[max(0.0, disk.free - unused) for disk in node.disks] for node in nodes]
+    on_part_time = 0.0
     column = 0.0  # the size of the blocks at one position of all stripes, or of one replica
     while rates := _rates(nodes, free, layout):
         times = {(node, disk): free[node][disk] / rate for (node, disk), rate in rates.items()}
         step = min(times.values())
         column += step
+        on_part_time += step * sum(rate for (node, _), rate in rates.items() if nodes[node].is_part_time)
         for (node, disk), time in times.items():
             free[node][disk] = (time - step) * rates[node, disk] if time - step > _TOLERANCE * column else 0.0
-    return round(column * layout.policy.data)
+    return round(column * layout.policy.data), round(on_part_time)
 
 
 def repair_level(nodes: Sequence[NodeSpace], layout: Layout) -> float:
@@ -113,7 +142,10 @@ def _free(disk: DiskSpace) -> float:
 def _rates(nodes: Sequence[NodeSpace], free: list[list[float]], layout: Layout) -> dict[tuple[int, int], float]:
     """Return the blocks that each disk gets of a stripe, on average. The result is empty if too few have space."""
     open_disks = [[disk for disk, left in enumerate(own) if left] for own in free]
-    limits = [min(len(own), layout.per_node) * (node.weight > 0) for node, own in zip(nodes, open_disks, strict=True)]
+    limits = [
+        min(len(own), _most_blocks(node, nodes, layout)) * (node.weight > 0)
+        for node, own in zip(nodes, open_disks, strict=True)
+    ]
     if sum(limits) < layout.policy.width:
         return {}
     counts, left, turn = [0.0] * len(nodes), layout.policy.width, 0
@@ -127,6 +159,14 @@ def _rates(nodes: Sequence[NodeSpace], free: list[list[float]], layout: Layout) 
         for disk, chance in zip(own, _chances([nodes[node].disks[it].weight for it in own], counts[node]), strict=True)
         if chance
     }
+
+
+def _most_blocks(node: NodeSpace, nodes: Sequence[NodeSpace], layout: Layout) -> int:
+    """Part-time members take a stripe's parity count, or one replica and those for which no other member is left."""
+    if not node.is_part_time:
+        return layout.per_node
+    policy = layout.policy
+    return policy.parity if policy.is_coded else min(policy.parity, max(1, policy.width - len(nodes) + 1))
 
 
 def _chances(weights: Sequence[float], count: float) -> list[float]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
-from p2pfs.disks.disk_report import NO_WRITABLE_DISK
+from p2pfs.disks.fill_level import NO_WRITABLE_DISK
 from p2pfs.formats.problems import (
     VERDICTS,
     Advice,

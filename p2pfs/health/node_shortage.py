@@ -6,8 +6,8 @@ from collections.abc import Container, Iterable
 from typing import NamedTuple
 
 from p2pfs.cluster.swim.member import Member
-from p2pfs.disks.disk_report import NO_WRITABLE_DISK
-from p2pfs.repair.disks.disk_health import replicas_on_disks
+from p2pfs.disk_health.problems import replicas_on_disks
+from p2pfs.disks.fill_level import NO_WRITABLE_DISK
 
 _NEXT_ORDINAL = {1: "a second", 2: "a third", 3: "a fourth", 4: "a fifth"}
 
@@ -39,10 +39,12 @@ class Shortage(NamedTuple):
         return self.available + len(self.down) > self.replicas
 
 
-def find_shortage(members: Iterable[Member], unresponsive: Container[str], replicas: int) -> Shortage | None:
+def find_shortage(
+    members: Iterable[Member], unresponsive: Container[str], replicas: int, away: Container[str] = ()
+) -> Shortage | None:
     """Return None if enough members are available or the cluster is merely small. `unresponsive` ids did not respond.
     """
-    holders = [member for member in members if not member.drains]
+    holders = [member for member in members if not member.drains and member.id not in away]
     down = sorted(it.name for it in holders if not it.is_reachable or it.fault or it.id in unresponsive)
     available = replicas_on_disks(holders, unresponsive, replicas) or len(holders) - len(down)
     without_disks = sorted(

@@ -25,18 +25,15 @@ FIRST_PAUSE_S = 0.005
 Plan = TypeVar("Plan")
 
 
-def commit_with_retries(
-    read: Callable[[], Plan], commit: Callable[[Plan], bool], pause: Callable[[float], None],
-    gave_up: Callable[[], Exception],
-) -> Plan:
+def retry(read: Callable[[], Plan], commit: Callable[[Plan], bool], gave_up: Callable[[], Exception]) -> Plan:
     """Commit the plan that `read` makes from the current rows, and return it. Raises `gave_up()` after MAX_ATTEMPTS.
 
-    `commit` returns False if a row has changed since it was read. The first retry follows at once. Before each later
-    one, `pause` should wait for a random part of the given seconds, so that competing writers take turns.
+    `commit` returns False if a row has changed since it was read. The first retry follows at once. Each later one waits
+    for a random time, so that competing writers take turns.
     """
     for attempt in range(MAX_ATTEMPTS):
         if attempt > 1:
-            pause(FIRST_PAUSE_S * 2 ** (attempt - 2))
+            green.sleep(random.uniform(0, FIRST_PAUSE_S * 2 ** (attempt - 2)))
         if commit(plan := read()):
             return plan
     raise gave_up()
@@ -105,11 +102,6 @@ def _commit_or_split(commit: Callable[[Txn], bool], batch: list[Txn]) -> int:
     if max(len(merged.rows), len(merged.seen)) <= MAX_ROWS and merged.weight <= SUBMIT_BYTES and commit(merged):
         return len(batch)
     return _commit_or_split(commit, batch[: len(batch) // 2]) + _commit_or_split(commit, batch[len(batch) // 2 :])
-
-
-def retry(read: Callable[[], Plan], commit: Callable[[Plan], bool], gave_up: Callable[[], Exception]) -> Plan:
-    """Run `commit_with_retries` in a greenlet."""
-    return commit_with_retries(read, commit, lambda max_s: green.sleep(random.uniform(0, max_s)), gave_up)
 
 
 def batches(changes: list[Txn]) -> Iterator[list[Txn]]:

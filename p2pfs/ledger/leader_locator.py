@@ -11,10 +11,11 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from p2pfs import green
-from p2pfs.ledger.checks import QUERY_TIMEOUT_S, Fields, LedgerChecks
+from p2pfs.ledger.consistency_checks import QUERY_TIMEOUT_S, LedgerChecks
 from p2pfs.ledger.raft_membership import RaftCluster
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.raft_transport import member_of
+from p2pfs.ledger.verbs import LedgerState, StateQuery
 
 LOCATE_S = 0.3
 POLL_S = 0.1
@@ -66,13 +67,13 @@ class LeaderLocator:
             raft_node.detours = []
             return True
         responses = self._ask_voters()
-        relays = {id: member_of(str(it.get("leader"))) for id, it in responses.items() if it.get("can_relay") is True}
+        relays = {id: member_of(it.leader) for id, it in responses.items() if it.can_relay}
         leader = _leader_among(responses)
         if relays and not leader and raft.leader and not raft_node.detours:
             # A detour abandons the requests in flight, so first rule out that the leader is dead or only slow.
             if waited_s < DETOUR_AFTER_S:
                 return False
-            leader = _leader_among(self._checks.query_all(relays.values(), {}, QUERY_TIMEOUT_S))
+            leader = _leader_among(self._checks.query_all(relays.values(), StateQuery(), QUERY_TIMEOUT_S))
         if leader:
             self._raft_cluster.note_leader(leader)
             # A voter that does not hear from the leader, as while it drains, can still send to it.
@@ -81,7 +82,7 @@ class LeaderLocator:
             raft_node.detours = sorted(relays)
         return bool(leader or relays)
 
-    def _ask_voters(self) -> dict[str, Fields]:
+    def _ask_voters(self) -> dict[str, LedgerState]:
         """Return the responses that arrive within LOCATE_S. A slower query goes on, and is not repeated meanwhile.
 
         Cancelling it would close its connection. Voters that lack CPU would then spend it on every node's handshakes.
@@ -89,11 +90,11 @@ class LeaderLocator:
         raft, group = self._raft_node.raft, self._raft_node.group
         queries = self._queries = {id: it for id, it in self._queries.items() if not it.task.dead}
         for id in set(map(member_of, raft.voters)) - queries.keys():
-            queries[id] = _Query(group.spawn("locate-query", self._checks.query_all, [id], {}), raft.leader)
+            queries[id] = _Query(group.spawn("locate-query", self._checks.query_all, [id], StateQuery()), raft.leader)
         green.wait([it.task for it in queries.values()], LOCATE_S)
         self._queries = {id: it for id, it in queries.items() if not it.task.dead}
         return {id: it.task.value[id] for id, it in queries.items() if it.task.value and it.leader == raft.leader}
 
 
-def _leader_among(responses: Mapping[str, Fields]) -> str:
-    return next((str(it.get("voter")) for it in responses.values() if it.get("level") is not None), "")
+def _leader_among(responses: Mapping[str, LedgerState]) -> str:
+    return next((it.voter for it in responses.values() if it.level is not None), "")

@@ -14,17 +14,19 @@ from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.base.batcher import Batcher
+from p2pfs.cluster.cluster_view import checked_life
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.disks.age_clock import since_boot_s
-from p2pfs.ledger.raft.log import Position
-from p2pfs.ledger.raft.messages import MAX_BODY_BYTES, AppendEntries, from_wire, to_wire
-from p2pfs.ledger.raft.state_machine import AppliedState, LogEntry, NotLeader
-from p2pfs.ledger.raft_node import LedgerUpdate, RaftNode
+from p2pfs.ledger.raft.effects import NotLeader
+from p2pfs.ledger.raft.log import AppliedState, LogEntry, Position
+from p2pfs.ledger.raft.messages import MAX_BODY_BYTES
+from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.raft_transport import Abandoned, call_while
-from p2pfs.ledger.rows import FULL, MIRRORED, RowKey, Txn, value_of
+from p2pfs.ledger.rows import FULL, MIRRORED, Outcome, RowKey, Txn, value_of
 from p2pfs.ledger.storage.raft_storage import encode_command
+from p2pfs.ledger.verbs import PROPOSE, READINDEX, LedgerUpdate, Outcomes, Proposal, Reader, ReadIndex
 from p2pfs.net.client_connection import Connection
-from p2pfs.protocol import wire
+from p2pfs.net.handler_session import Session, handles
 
 T = TypeVar("T")
 
@@ -44,9 +46,6 @@ LEADER_SILENCE_S = 0.5
 BATCH_BYTES = 256 * 1024
 """Size limit of a batch of changes. The resulting command is at most twice as large."""
 
-Outcome = int | RowKey
-"""The sequence number of an applied change, or the key of the row whose precondition failed."""
-
 
 class Proposer:
     """Submits ledger changes and provides the read barrier. Safe for concurrent use by greenlets."""
@@ -65,7 +64,6 @@ class Proposer:
         """This leader's pending proposals, and whether each was committed."""
         self._proposed = Position(0, 0)
         """This node's last proposal. It may still be in flight after its caller has timed out."""
-        raft_node.on_apply = self._on_apply
         group = raft_node.group
         self._commit_batcher: Batcher[list[Txn], list[Outcome]] = Batcher(
             group, "decide", self._commit_batch, BATCH_BYTES, weigh=_total_weight
@@ -74,6 +72,10 @@ class Proposer:
             group, "change", self._send, BATCH_BYTES, concurrency=2, weigh=_total_weight
         )
         self._read_batcher: Batcher[None, int] = Batcher(group, "newest", self._fetch_read_index, 2**31)
+        self._lives: list[float] = []
+        """The `checked_life` of each caller that waits for a commit."""
+        self._readers: dict[str, float] = {}
+        """When each node last asked for a read index, by `since_boot_s`."""
 
     # --- on any node ---------------------------------------------------------------------------------
 
@@ -93,12 +95,15 @@ class Proposer:
 
     def submit(self, changes: list[Txn]) -> list[Outcome]:
         """Like `commit_all`, for repairs: it also works while buckets are closed after a loss of metadata."""
+        self._lives.append(life := checked_life.get(math.inf))
         try:
             outcomes = self._forward_batcher.submit(changes, LEADER_TIMEOUT_S + COMMIT_S)
         except (errors.Unreachable, errors.DeadlinePassed) as error:
             if not isinstance(error, errors.Unready):
                 self.undecided_at = since_boot_s()
             raise
+        finally:
+            self._lives.remove(life)
         self._raft_node.tail.sync()  # outside the batch, so that the next one is committed meanwhile
         return outcomes
 
@@ -127,32 +132,41 @@ class Proposer:
 
     def _send(self, parts: list[list[Txn]]) -> list[list[Outcome]]:
         changes = [commit for part in parts for commit in part]
-        outcomes = self.with_leader(
-            lambda: self.commit_as_leader(changes), lambda leader: self._forward(changes, leader)
-        )
+        life = min(self._lives, default=math.inf)
+
+        def commit_here() -> list[Outcome]:
+            self._check_life(life)
+            return self.commit_as_leader(changes)
+
+        outcomes = self.with_leader(commit_here, lambda leader: self._forward(changes, leader, life))
         return _split_outcomes(outcomes, parts)
 
-    def _forward(self, changes: list[Txn], leader: PeerClient) -> list[Outcome]:
+    def _check_life(self, life: float) -> None:
+        """A node that was taken for dead may have lost an upload's blocks. Its row must replace no object then."""
+        if life < self._raft_node.cluster.life:
+            raise errors.TooFewNodes("this node was cut off from the others during the upload; store it again")
+
+    def _forward(self, changes: list[Txn], leader: PeerClient, life: float = math.inf) -> list[Outcome]:
         """Send changes to the leader at most once. On a retry, changes already applied would appear to be rejected."""
-        body = wire.dump_json([commit.to_wire() for commit in changes])
         sent_at: float | None = None
 
-        def request(connection: Connection) -> bytes:
+        def request(connection: Connection) -> list[Outcome]:
             nonlocal sent_at
             if sent_at is not None:
                 raise Abandoned
             if connection.can_read():  # after sending, this would look like a failure during the request
                 connection.close()
                 raise errors.Unreachable(f"{leader.member.name} has closed the connection")
+            self._check_life(life)
             sent_at = time.monotonic()
             try:
-                return connection.request("ENTER", body=body)
+                return connection.call(PROPOSE, Proposal(changes))
             except errors.Unready:
                 sent_at = None  # nothing has changed, so `PeerClient` may try again
                 raise
 
         try:
-            return parse_outcomes(self._call(leader, request, lambda: time.monotonic() < (sent_at or 0.0) + HANDOVER_S))
+            return self._call(leader, request, lambda: time.monotonic() < (sent_at or 0.0) + HANDOVER_S)
         except errors.Unready:
             raise  # the leader confirms that it changed nothing
         except (errors.Unreachable, errors.DeadlinePassed) as error:
@@ -168,7 +182,7 @@ class Proposer:
     def _catch_up(self, leader: PeerClient) -> int:
         """Ask the leader for the read index. The response includes the missing log entries if they are few."""
         after = self._raft_node.applied.seq
-        seq, append = parse_newest(self._call(leader, lambda it: it.request("NEWEST", after)))
+        seq, append = self._call(leader, lambda it: it.call(READINDEX, Reader(after)))
         self._raft_node.learn(LedgerUpdate(append))
         if after > seq or (append and self._raft_node.raft.contradicts(append)):
             raise errors.Unready(f"this node has changes that its leader, {leader.member.name}, does not")
@@ -223,16 +237,25 @@ class Proposer:
 
     # --- for other members ---------------------------------------------------------------------------
 
-    def handle_enter(self, changes: list[Txn]) -> list[Outcome]:
+    @handles(PROPOSE)
+    def _commit_forwarded(self, session: Session, changes: Proposal) -> Outcomes:
         """Commit another member's changes. After Unready, nothing has changed."""
+        if self._raft_node.cluster.is_dead(session.member_id):  # so that `_check_life` stops its next try
+            raise errors.Unready("the Raft leader takes this node for dead")
         outcomes = self.serve(lambda: self.commit_as_leader(changes), lambda leader: self._forward(changes, leader))
         self._raft_node.tail.sync()
-        return outcomes
+        return Outcomes(outcomes)
 
-    def handle_newest(self, after: int) -> bytes:
-        """Return the response to NEWEST for a replica that has all changes up to `after`."""
+    @handles(READINDEX)
+    def _send_read_index(self, session: Session, reader: Reader) -> ReadIndex:
+        self._readers[session.member_id] = since_boot_s()
         seq = self.serve(self.read_index, self._catch_up)
-        return format_newest(seq, self._raft_node.raft.committed_after(after))
+        return ReadIndex(seq, self._raft_node.raft.committed_after(reader.after))
+
+    def readers_since(self, since_s: float) -> list[str]:
+        """Return the nodes that have asked for a read index here after that time, and forget the others."""
+        self._readers = {id: at_s for id, at_s in self._readers.items() if at_s > since_s}
+        return list(self._readers)
 
     def serve(self, local: Callable[[], T], remote: Callable[[PeerClient], T]) -> T:
         """Like `with_leader` for another member's request. It tries once, because that member retries."""
@@ -298,7 +321,8 @@ class Proposer:
             raise errors.Unready("the leader changed")
         return entry.seq
 
-    def _on_apply(self, entries: Sequence[LogEntry], applied: AppliedState) -> None:
+    def note_applied(self, entries: Sequence[LogEntry], applied: AppliedState) -> None:
+        """Wake the proposals that these entries have decided. This does not block."""
         for proposed, (done, committed) in self._waiting.items():
             for entry in entries:
                 if entry.seq == proposed.seq:
@@ -335,30 +359,3 @@ def _split_outcomes(outcomes: list[Outcome], parts: list[list[Txn]]) -> list[lis
     """Split the outcomes of a batch into one list for each part."""
     remaining = iter(outcomes)
     return [list(islice(remaining, len(part))) for part in parts]
-
-
-def format_newest(seq: int, append: AppendEntries | None) -> bytes:
-    """Encode the response to NEWEST: a line with the read index, followed by log entries."""
-    return b"%d\n" % seq + (to_wire(append) if append else b"")
-
-
-def parse_newest(response: bytes) -> tuple[int, AppendEntries | None]:
-    """Parse the response to NEWEST into the read index and log entries. Raises ProtocolError."""
-    number, _, rest = response.partition(b"\n")
-    message = from_wire(rest) if rest else None
-    if not number.isdigit() or len(number) > 18 or not isinstance(message, AppendEntries | None):
-        raise errors.ProtocolError("a NEWEST response must have a change number and commands")
-    return int(number), message
-
-
-def parse_outcomes(body: bytes) -> list[Outcome]:
-    """Parse the response to ENTER, the verb that forwards changes to the leader. Raises ProtocolError."""
-    return [_outcome(row) for row in wire.parse_json(body, list)]
-
-
-def _outcome(row: object) -> Outcome:
-    if type(row) is int:
-        return row
-    if isinstance(row, list) and len(row) == 4:
-        return RowKey(*row)
-    raise errors.ProtocolError("an ENTER response must have sequence numbers or row keys")

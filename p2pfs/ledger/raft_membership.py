@@ -3,31 +3,29 @@
 from __future__ import annotations
 
 import contextlib
-import json
 import logging
 import math
 import random
 import time
-from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.disks.age_clock import since_boot_s
+from p2pfs.ledger.consistency_checks import query_raft
+from p2pfs.ledger.excused_members import ExcusedMembers
 from p2pfs.ledger.raft.bootstrap import Bootstrap, BootstrapReply, initial_state
 from p2pfs.ledger.raft.log import epoch_of
-from p2pfs.ledger.raft.messages import AppendEntries, applied_from_wire, from_wire, to_wire
-from p2pfs.ledger.raft.state_machine import AppliedState, SnapshotChunk
 from p2pfs.ledger.raft.voter_selection import VoterCandidate, next_voters
-from p2pfs.ledger.raft_node import LedgerUpdate, RaftNode
+from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.raft_transport import call_while, member_of
-from p2pfs.ledger.rows import Row
 from p2pfs.ledger.storage.ledger_recovery import UNKNOWN_VOTER
-from p2pfs.protocol import wire
+from p2pfs.ledger.verbs import BOOTSTRAP, CATCHUP, Learner, LedgerUpdate, StateQuery
+from p2pfs.net.handler_session import Session, handles
 
 log = logging.getLogger(__name__)
 
 LONG_POLL_S = 10.0
-"""Long-poll timeout of a LEARN request when there are no new changes."""
+"""Long-poll timeout of a CATCHUP request when there are no new changes."""
 POLL_S = 5.0
 """How often a node without a ledger asks whether one exists, and how often the leader reviews the voters."""
 SEARCH_S = 0.3
@@ -43,11 +41,11 @@ _LEARN_POOL = "learn"
 class RaftCluster:
     """Runs the learner and voter selection loops in the background. `ensure_ledger` bootstraps a ledger on demand."""
 
-    def __init__(self, raft_node: RaftNode, out_after_s: float) -> None:
+    def __init__(self, raft_node: RaftNode, excused: ExcusedMembers) -> None:
         self.may_start_over = False
         """Whether the operator lets this node lead although it has lost both the ledger and the list of voters."""
         self._raft_node = raft_node
-        self._out_after_s = out_after_s
+        self._excused = excused
         self._bootstrap = Bootstrap(raft_node.cluster.id)
         self._lock = green.Semaphore(1)
         self._ledger_found = green.Signal()
@@ -57,9 +55,9 @@ class RaftCluster:
         self._voters = raft_node.raft.voters
         """The voters at the last review."""
         self._last_response = LedgerUpdate()
-        """The last response to LEARN."""
+        """The last response to CATCHUP."""
         self._failed_source = ""
-        """The member that the last LEARN went to, if it failed."""
+        """The member that the last CATCHUP went to, if it failed."""
 
     def start(self) -> None:
         """Start catching up from other nodes, and selecting voters while this node is the leader."""
@@ -113,16 +111,13 @@ class RaftCluster:
         raft_node, raft = self._raft_node, self._raft_node.raft
         applied = raft.applied
         is_full_fetch = applied.snapshot_seq > 0 and raft_node.run(lambda: raft_node.ledger.is_full_transfer)
-        request = wire.dump_json({
-            "after": applied.resume_after, "term": applied.term, "keeper": raft_node.id,
-            "is_from_nothing": is_full_fetch,
-            "waits": long_poll, "level": applied._replace(terms=()) if long_poll or raft.is_partial else applied,
-        })
+        level = applied._replace(terms=()) if long_poll or raft.is_partial else applied
+        request = Learner(applied.resume_after, raft_node.id, applied.term, is_full_fetch, long_poll, level)
         routes, earliest = raft_node.routes, math.inf if applied.snapshot_seq else time.monotonic() + ABANDON_AFTER_S
-        update = parse_update(call_while(
+        update = call_while(
             raft_node.group, lambda: time.monotonic() < earliest or (raft_node.routes == routes and not raft.is_halted),
-            lambda: peer.call(_LEARN_POOL, lambda it: it.request("LEARN", body=request, first_byte_s=2 * LONG_POLL_S)),
-        ))
+            lambda: peer.call(_LEARN_POOL, lambda it: it.call(CATCHUP, request, first_byte_s=2 * LONG_POLL_S)),
+        )
         if raft is not raft_node.raft:
             return  # the ledger was replaced during the request
         if member_of(update.sender) == peer.member.id:
@@ -138,24 +133,17 @@ class RaftCluster:
         if not (is_follower or raft.is_leader or raft.is_halted):
             raft.leader = "" if member_of(leader) == self._raft_node.cluster.id else leader
 
-    def handle_learn(self, member: str, request: dict[str, Any]) -> bytes:
-        """Return the response to LEARN, by which a member requests the changes that it is missing."""
-        raft_node = self._raft_node
-        after, raft_id, term = map(request.get, ("after", "keeper", "term"))
-        if type(after) is not int or not isinstance(raft_id, str) or member_of(raft_id) != member:
-            raise errors.ProtocolError("LEARN requires a start index and the sender's Raft id")
-        self._note_raft_id(raft_id)
-        applied = applied_from_wire(request["level"]) if "level" in request else AppliedState()
+    @handles(CATCHUP)
+    def _send_update(self, session: Session, learner: Learner) -> LedgerUpdate:
+        raft_node, applied = self._raft_node, learner.level
+        if member_of(learner.voter) != session.member_id:
+            raise errors.ProtocolError("CATCHUP requires the sender's own Raft id")
+        self._note_raft_id(learner.voter)
         raft_node.enqueue(raft_node.raft.observe_applied(since_boot_s(), applied.position))
         raft_node.enqueue(raft_node.raft.compare_history(since_boot_s(), applied, is_leader=False))
-        is_older = type(term) is int and epoch_of(term) < epoch_of(
-            raft_node.applied.term
-        )  # respond at once to an older epoch
-        long_poll = raft_node.raft.voters and not is_older and request.get("waits") is not False
-        is_full_fetch = request.get("is_from_nothing") is True
-        return format_update(
-            raft_node.update_after(after, LONG_POLL_S if long_poll else 0.0, is_full_fetch, bool(applied.snapshot_seq))
-        )
+        is_older = epoch_of(learner.term) < epoch_of(raft_node.applied.term)  # respond at once to an older epoch
+        wait_s = LONG_POLL_S if raft_node.raft.voters and not is_older and learner.waits else 0.0
+        return raft_node.update_after(learner.after, wait_s, learner.is_full_fetch, bool(applied.snapshot_seq))
 
     def _note_raft_id(self, voter: str) -> None:
         if self._raft_id_of(member_of(voter)) != voter:
@@ -172,9 +160,9 @@ class RaftCluster:
         self._note_voters()
         self._note_losses()
         if raft_node.raft.is_leader:
-            voters = next_voters(raft_node.raft.voters, self._candidates(), self._out_after_s)
-            if voters != raft_node.raft.voters:
-                raft_node.enqueue(raft_node.raft.change_voters(since_boot_s(), voters))
+            # Also without a change: that withdraws an addition which still waits for its member.
+            voters = next_voters(raft_node.raft.voters, self._candidates())
+            raft_node.enqueue(raft_node.raft.change_voters(since_boot_s(), voters))
         has_spare_voter = len(raft_node.raft.voters) > 2 and raft_node.raft.leader and not raft_node.raft.lost
         return green.Idle() if raft_node.is_alone else green.Idle(max_s=POLL_S if has_spare_voter else 1.0)
 
@@ -240,13 +228,13 @@ class RaftCluster:
         return self._raft_ids.get(member) or next(matches, "")
 
     def _candidates(self) -> list[VoterCandidate]:
-        now = time.monotonic()
+        now, cluster = time.monotonic(), self._raft_node.cluster
         return [
             VoterCandidate(
-                raft_id, known.member.zone, now - known.state_since if known.member.state == "dead" else 0.0,
-                known.member.drains,
+                raft_id, it.member.zone, now - it.state_since if it.member.state == "dead" else 0.0,
+                cluster.out_after(it.member), it.member.drains or cluster.is_optional(it.member),
             )
-            for known in self._raft_node.cluster.membership.known() if (raft_id := self._raft_id_of(known.member.id))
+            for it in cluster.membership.known() if (raft_id := self._raft_id_of(it.member.id))
         ]
 
     @property
@@ -283,9 +271,9 @@ class RaftCluster:
 
     def find_ledger(self, ignores_dead: bool = False) -> bool:
         """Ask the members whether a ledger exists. Raises Unready if none is found and not all could be asked."""
-        cluster = self._raft_node.cluster
-        silent = [it.name for it in cluster.members() if it.id != cluster.id]
-        for peer in cluster.live_peers():
+        cluster, excused = self._raft_node.cluster, self._excused.find()
+        silent = [it.name for it in cluster.members() if it.id != cluster.id and it.id not in excused]
+        for peer in (it for it in cluster.live_peers() if it.member.id not in excused):
             with contextlib.suppress(errors.P2pfsError):
                 self.learn_from(peer)
                 silent.remove(peer.member.name)
@@ -304,21 +292,38 @@ class RaftCluster:
     def ensure_ledger(self) -> None:
         """Ensure that a ledger exists. Raises Unready or Refused if a member that might have one is unreachable."""
         if not self._raft_node.raft.voters and not self.find_ledger():
-            self._create_ledger()
+            (self._request_ledger if self._is_optional else self._create_ledger)()
         self._lock.wait(FIRST_VOTERS_S)  # another request may be the founder
+
+    @property
+    def _is_optional(self) -> bool:
+        return self._raft_node.cluster.is_optional(self._raft_node.cluster.membership.me)
+
+    def _request_ledger(self) -> None:
+        """Have a member that is always on create the ledger, since its founder is its first voter."""
+        cluster = self._raft_node.cluster
+        founder = cluster.peer(cluster.essential_members()[0].id)
+        query_raft(founder, StateQuery(creates_ledger=True), BOOTSTRAP_TIMEOUT_S + FIRST_VOTERS_S)
+        if not self.find_ledger():
+            raise errors.Unready(
+                f"a part-time member cannot create the first bucket, access key or share link; ask "
+                f"{founder.member.name}, or upgrade it"
+            )
 
     def _create_ledger(self) -> None:
         with self._lock:
             if self._raft_node.raft.voters:
                 return
-            cluster = self._raft_node.cluster
+            cluster, excused = self._raft_node.cluster, self._excused.find()
             if not self._bootstrap.begin(since_boot_s(), (it.id for it in cluster.members())):
                 raise errors.Unready("another node is creating the ledger; try again in a moment")
             try:
-                while pending := self._bootstrap.pending:
+                while pending := self._bootstrap.pending - excused:
                     for id in sorted(pending):
                         if self._request_promise(id):
                             return
+                if self._is_optional:
+                    raise errors.Unready("this node has just met a member that is always on; try again")
                 self._raft_node.bootstrap(initial_state(self._raft_node.id))
                 log.info("this node is creating the ledger for buckets and objects")
             finally:
@@ -330,7 +335,7 @@ class RaftCluster:
         raft_node, end = self._raft_node, time.monotonic() + FIRST_VOTERS_S
         while raft_node.cluster.live_peers() and time.monotonic() < end:
             voters = raft_node.applied.voters
-            if voters and next_voters(voters, self._candidates(), self._out_after_s) == voters:
+            if voters and next_voters(voters, self._candidates()) == voters:
                 return
             self._raft_ids_changed.notify()
             green.sleep(FIRST_VOTERS_STEP_S)
@@ -339,14 +344,13 @@ class RaftCluster:
         """Ask a member to promise not to bootstrap. Returns True if a ledger exists, after starting to fetch it."""
         try:
             peer = self._raft_node.cluster.peer(id)
-            response = peer.call("ledger", lambda it: it.request("FOUND"), BOOTSTRAP_TIMEOUT_S)
+            reply = peer.call("ledger", lambda it: it.call(BOOTSTRAP, None), BOOTSTRAP_TIMEOUT_S)
         except errors.P2pfsError as error:
             name = self._raft_node.cluster.name_of(id)
             raise errors.Refused(
                 f"creating the first bucket, access key or share link needs every member, and {name} does not answer "
                 f"({error}): bring it back, or `p2pfs-cli forget` it"
             ) from None
-        reply = wire.decode_body(BootstrapReply, response)
         if reply.voters:
             self.learn_from(peer)
             return True
@@ -355,51 +359,9 @@ class RaftCluster:
         self._bootstrap.handle_reply(id, reply)
         return False
 
-    def handle_found(self, founder: str) -> bytes:
-        """Return the response to FOUND, by which `founder` announces that it wants to bootstrap the ledger."""
+    @handles(BOOTSTRAP)
+    def _promise(self, session: Session, _: None) -> BootstrapReply:
         members = [it.id for it in self._raft_node.cluster.members()]
-        reply = self._bootstrap.handle_request(since_boot_s(), founder, self._raft_node.raft.voters, members)
+        reply = self._bootstrap.handle_request(since_boot_s(), session.member_id, self._raft_node.raft.voters, members)
         self._ledger_found.notify()
-        return wire.dump_json(reply._asdict())
-
-
-# --- wire format of LEARN responses ------------------------------------------------------------------
-
-def format_update(update: LedgerUpdate) -> bytes:
-    """Encode the response to LEARN: a line of JSON, followed by log entries or the rows of a snapshot chunk."""
-    chunk = update.chunk
-    head = {"clerk": update.leader, "page": chunk and (chunk.after, chunk.up_to, chunk.source[:5])}
-    optional = {
-        "history": chunk and chunk.source.hash and chunk.source[5:], "sender": update.sender,
-        "leader_term": update.leader_term, "digest": update.digest,
-    }
-    line = json.dumps(head | {name: value for name, value in optional.items() if value}).encode("ascii") + b"\n"
-    return line + (to_wire(update.append) if update.append else wire.dump_json([row.to_wire() for row in update.rows]))
-
-
-def parse_update(body: bytes) -> LedgerUpdate:
-    """Parse the response to LEARN. Raises ProtocolError."""
-    line, _, rest = body.partition(b"\n")
-    head = wire.parse_json(line, dict)
-    update = LedgerUpdate(
-        leader=head.get("clerk", ""), sender=head.get("sender", ""), leader_term=head.get("leader_term", 0)
-    )
-    if list(map(type, update[3:6])) != [str, str, int]:
-        raise errors.ProtocolError("a LEARN response must name the leader, its sender and a term")
-    if head.get("page") is not None:
-        rows = [Row.from_wire(row) for row in wire.parse_json(rest, list)]
-        return update._replace(
-            chunk=_parse_chunk(head["page"], head.get("history", [])), rows=rows, digest=head.get("digest")
-        )
-    message = from_wire(rest) if rest else None
-    if not isinstance(message, AppendEntries | None):
-        raise errors.ProtocolError("a LEARN response must have commands")
-    return update._replace(append=message)
-
-
-def _parse_chunk(chunk: Any, history: Any) -> SnapshotChunk:
-    with contextlib.suppress(TypeError, ValueError):
-        after, up_to, applied = chunk
-        if all(type(number) is int and number >= 0 for number in (after, up_to)):
-            return SnapshotChunk(after, up_to, applied_from_wire([*applied, *history]))
-    raise errors.ProtocolError("a LEARN response has an invalid snapshot chunk header")
+        return reply

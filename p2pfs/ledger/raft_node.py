@@ -17,7 +17,7 @@ import random
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from typing import NamedTuple, ParamSpec, TypeVar, cast
+from typing import ParamSpec, TypeVar, cast
 
 from p2pfs import errors, green
 from p2pfs.catalog.tail_writer import TailWriter
@@ -26,24 +26,19 @@ from p2pfs.disks.age_clock import since_boot_s
 from p2pfs.disks.datadir import disk_error
 from p2pfs.ledger import ledger_gaps
 from p2pfs.ledger.raft.bootstrap import refetch_state
-from p2pfs.ledger.raft.messages import AppendEntries, Message
-from p2pfs.ledger.raft.state_machine import (
-    TICK_S,
-    AppliedState,
-    LogEntry,
-    LogWrite,
-    PersistentState,
-    Raft,
-    RaftStep,
-    RaftTiming,
-    SnapshotChunk,
-)
+from p2pfs.ledger.raft.effects import LogWrite, RaftStep
+from p2pfs.ledger.raft.leader import RaftTiming
+from p2pfs.ledger.raft.log import AppliedState, LogEntry, PersistentState
+from p2pfs.ledger.raft.messages import Message
+from p2pfs.ledger.raft.state_machine import TICK_S, Raft
 from p2pfs.ledger.raft_transport import SEND_S, RaftTransport, member_of
 from p2pfs.ledger.rows import INCIDENT, Row, RowKey
 from p2pfs.ledger.storage import ledger_recovery
 from p2pfs.ledger.storage.raft_storage import RaftStorage, encode_command
 from p2pfs.ledger.storage.reader import LedgerReader, WriteResult
-from p2pfs.ledger.storage.rules import Rules, Summary
+from p2pfs.ledger.storage.transaction_hooks import Rules, Summary
+from p2pfs.ledger.verbs import RAFTMESSAGE, Envelope, LedgerUpdate, Payload
+from p2pfs.net.handler_session import Session, handles
 
 log = logging.getLogger(__name__)
 
@@ -63,36 +58,24 @@ HAND_OVER_S = 1.0
 """How long a stop waits for another voter to take over."""
 
 
-class LedgerUpdate(NamedTuple):
-    """Catch-up data from another node: log entries, or a snapshot chunk (`chunk`) with its rows."""
-
-    append: AppendEntries | None = None
-    chunk: SnapshotChunk | None = None
-    rows: Sequence[Row] = ()
-    leader: str = ""
-    """The leader according to the sender."""
-    sender: str = ""
-    """The sender's voter id."""
-    leader_term: int = 0
-    """The sender's term, if it is the leader."""
-    digest: int | None = None
-    """The digest of the sender's table at the time of the chunk."""
-
-
 class RaftNode:
-    """The local ledger for greenlets. `on_change` is called on the hub with changed rows, and must not block."""
+    """The local ledger for greenlets."""
 
     def __init__(
-        self, path: Path, cluster: Cluster, tail: TailWriter, rules: Rules, timing: RaftTiming | None = None
+        self, path: Path, cluster: Cluster, tail: TailWriter, rules: Rules,
+        on_apply: Callable[[Sequence[LogEntry], AppliedState], None], on_change: Callable[[WriteResult], None],
+        timing: RaftTiming | None = None,
     ) -> None:
-        """Open the ledger at `path`. Raises Refused, NoSpace."""
+        """Open the ledger at `path`. Raises Refused, NoSpace.
+
+        After log entries were applied, `on_apply` gets them and the new state, and then `on_change` any changed rows.
+        Both are called on the hub, and must not block.
+        """
         self.path = path
         self.cluster = cluster
         self.tail = tail
         self.rules = rules
-        self.on_change: Callable[[WriteResult], None] = lambda changed: None
-        self.on_apply: Callable[[Sequence[LogEntry], AppliedState], None] = lambda entries, applied: None
-        """Called on the hub after log entries were applied, with the entries and the new applied state."""
+        self._on_apply, self._on_change = on_apply, on_change
         self.changes = green.Signal()
         """Notified after entries were applied, and when the table is replaced or is due to be verified."""
         self.reopened = green.Signal()
@@ -139,6 +122,8 @@ class RaftNode:
         self.id = f"{self.cluster.id}/{ledger.id}"
         self.applied = saved.applied
         """The table's current applied state. `raft.applied` is the state after all pending steps."""
+        self.settled_since = since_boot_s()
+        """Since when this process has seen the same voters and term, by `since_boot_s`."""
         self.generation += 1
         self._pending = None  # drop the pending step of the previous Raft instance
         self._digests = [(saved.applied.seq, digest)]
@@ -433,6 +418,8 @@ class RaftNode:
         if applied.voters != self.applied.voters:
             names = (self.cluster.name_of(member_of(id)) for id in applied.voters)
             log.info("the ledger's voters changed", extra={"keepers": ", ".join(sorted(names))})
+        if (applied.voters, applied.term) != (self.applied.voters, self.applied.term):
+            self.settled_since = since_boot_s()
         self.applied = applied
         for row in changed.rows:
             self._cached_rows.pop(row.row_key, None)
@@ -441,9 +428,9 @@ class RaftNode:
             del self._digests[:-MAX_DIGESTS]
         if applied.voters == (self.id,):  # it commits without any other node
             self.tail.add_change(applied.seq, changed.lines)
-        self.on_apply(entries, applied)
+        self._on_apply(entries, applied)
         if changed.rows:
-            self.on_change(changed)
+            self._on_change(changed)
         self._wake_waiters()
 
     def _wake_waiters(self) -> None:
@@ -516,9 +503,14 @@ class RaftNode:
 
     # --- other nodes -----------------------------------------------------------------------------------
 
-    def receive(self, sender: str, receiver: str, body: bytes) -> bytes:
-        """Handle a KEEP request, which carries a Raft message, and return the response."""
-        return self._transport.receive(sender, receiver, body)
+    @handles(RAFTMESSAGE)
+    def _receive(self, session: Session, envelope: Envelope) -> Payload:
+        sender, receiver, (message,) = envelope
+        if member_of(sender) != session.member_id:
+            raise errors.IdentityRefused(f"the message is from {sender[:64]}, the certificate says {session.member_id}")
+        if message is None:
+            raise errors.ProtocolError("invalid Raft message: it is empty")
+        return Payload(self._transport.receive(sender, receiver, message))
 
     def update_after(
         self, after: int, wait_s: float, is_full_fetch: bool = False, needs_chunk: bool = False

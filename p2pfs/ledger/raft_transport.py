@@ -1,4 +1,4 @@
-"""Carries Raft messages between nodes, in KEEP requests and their responses."""
+"""Carries Raft messages between nodes, in requests and their responses."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.ledger.raft.messages import AppendEntries, Message, RequestVote, from_wire, to_wire
+from p2pfs.ledger.raft.messages import AppendEntries, Message, RequestVote
+from p2pfs.ledger.verbs import RAFTMESSAGE, Envelope, Payload
 
 log = logging.getLogger(__name__)
 
@@ -57,23 +58,22 @@ class RaftTransport:
         green.sleep(0)
         try:
             while queue:
-                if reply := self._request(receiver, to_wire(queue.popleft())):
-                    self._deliver(receiver, from_wire(reply))
+                if reply := self._request(receiver, queue.popleft()):
+                    self._deliver(receiver, reply)
         except errors.P2pfsError as error:
             log.debug("voter %s: %s", receiver, error)
         finally:
             del self._queues[receiver]
 
-    def _request(self, receiver: str, body: bytes) -> bytes:
-        peer = self._cluster.peer(member_of(receiver))
+    def _request(self, receiver: str, message: Message) -> Message | None:
+        peer, envelope = self._cluster.peer(member_of(receiver)), Envelope(self._id, receiver, Payload(message))
         with green.deadline(SEND_S, f"a Raft message to {peer.member.name}"):
-            return peer.call("ledger", lambda it: it.request("KEEP", self._id, receiver, body=body))
+            return peer.call("ledger", lambda it: it.call(RAFTMESSAGE, envelope)).message
 
-    def receive(self, sender: str, receiver: str, body: bytes) -> bytes:
-        """Handle a KEEP request. A candidate that does not know the local ledger's id addresses the member alone."""
-        message = from_wire(body)
+    def receive(self, sender: str, receiver: str, message: Message) -> Message | None:
+        """Deliver a message and return the reply. A candidate that lacks the ledger's id addresses the member alone."""
         if receiver not in (self._id, f"{self._cluster.id}/"):
-            return b""  # addressed to a previous ledger of this node
+            return None  # addressed to a previous ledger of this node
         has_reply, replies = self._replies[sender] = green.Event(), []
         try:
             self._deliver(sender, message)
@@ -82,7 +82,7 @@ class RaftTransport:
         finally:
             if self._replies.get(sender) == (has_reply, replies):
                 del self._replies[sender]
-        return to_wire(replies[0]) if replies else b""
+        return replies[0] if replies else None
 
 
 def member_of(voter: str) -> str:

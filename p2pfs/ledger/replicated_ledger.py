@@ -5,9 +5,8 @@ from __future__ import annotations
 import contextlib
 import functools
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.catalog.tail_writer import TailWriter
@@ -15,17 +14,21 @@ from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.disks.age_clock import since_boot_s
 from p2pfs.formats.problems import MAX_ADVICE, Advice, Problem, run
-from p2pfs.ledger.checks import QUERY_TIMEOUT_S, LedgerChecks, query_raft
 from p2pfs.ledger.conflict_reports import ConflictReporter
+from p2pfs.ledger.consistency_checks import QUERY_TIMEOUT_S, LedgerChecks, query_raft
+from p2pfs.ledger.excused_members import ExcusedMembers
 from p2pfs.ledger.leader_locator import LeaderLocator
 from p2pfs.ledger.ledger_gaps import ACCEPT_LOSS, gap_problem
 from p2pfs.ledger.proposer import CATCH_UP_TIMEOUT_S, LEADER_TIMEOUT_S, Proposer, check_outcome, loss_message
-from p2pfs.ledger.raft.group_view import RaftStatus
+from p2pfs.ledger.raft.status import RaftStatus
 from p2pfs.ledger.raft_membership import RaftCluster
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.raft_transport import member_of
 from p2pfs.ledger.rows import Txn
-from p2pfs.ledger.storage.rules import Rules
+from p2pfs.ledger.storage.reader import WriteResult
+from p2pfs.ledger.storage.transaction_hooks import Rules
+from p2pfs.ledger.verbs import LEDGERSTATE, LedgerState, StateQuery
+from p2pfs.net.handler_session import Session, handles
 from p2pfs.worker import Worker
 
 PENDING_POLL_S = 0.3
@@ -37,19 +40,26 @@ POLL_S = 0.05
 class ReplicatedLedger(Worker):
     """A node's Raft components. The constructor opens the ledger, and raises Refused or NoSpace."""
 
-    def __init__(self, data_dir: Path, cluster: Cluster, out_after_s: float, tail: TailWriter, rules: Rules) -> None:
+    def __init__(
+        self, data_dir: Path, cluster: Cluster, tail: TailWriter, rules: Rules,
+        on_change: Callable[[WriteResult], None], allows_routine: Callable[[], bool],
+    ) -> None:
         self._cluster = cluster
-        self.raft_node = RaftNode(data_dir / "ledger.sqlite", cluster, tail, rules)
+        self.raft_node = RaftNode(
+            data_dir / "ledger.sqlite", cluster, tail, rules,
+            lambda entries, applied: self.proposer.note_applied(entries, applied), on_change,
+        )
         super().__init__("ledger", self.raft_node.group)
-        self.raft_cluster = RaftCluster(self.raft_node, out_after_s)
-        self.proposer = Proposer(self.raft_node, self.raft_cluster.find_ledger, self._no_leader_reason)
-        self.checks = LedgerChecks(self.raft_node)
+        self._excused = ExcusedMembers(self.raft_node)
+        self.raft_cluster = RaftCluster(self.raft_node, self._excused)
+        self.proposer: Proposer = Proposer(self.raft_node, self.raft_cluster.find_ledger, self._no_leader_reason)
+        self.checks = LedgerChecks(self.raft_node, allows_routine)
         self._reporter = ConflictReporter(self.raft_node, self.proposer, self.checks)
         self._locator = LeaderLocator(self.raft_node, self.raft_cluster, self.checks, self.proposer.leader_is_silent)
 
     def start(self) -> None:
         """Join the Raft group."""
-        for part in (self.raft_node, self.raft_cluster, self.checks, self._reporter, self._locator):
+        for part in (self.raft_node, self._excused, self.raft_cluster, self.checks, self._reporter, self._locator):
             part.start()
 
     def stop(self) -> None:
@@ -119,7 +129,9 @@ class ReplicatedLedger(Worker):
             yield Problem("degraded", f"{name} has no second copy of its ledger: {error}", (Advice("add-space", name),))
 
     def _outage_advice(self) -> tuple[Advice, ...]:
-        dead = self._cluster.dead_members()[: MAX_ADVICE // 2]
+        raft, cluster = self.raft_node.raft, self._cluster
+        needed = {it.id for it in cluster.essential_members()}.union(map(member_of, raft.voters))
+        dead = [it for it in cluster.dead_members() if raft.needs_recovery or it.id in needed][: MAX_ADVICE // 2]
         forget = (run("forget", it.id, only_if="gone") for it in dead)
         return (*(Advice("bring-back-node", it.name) for it in dead), *forget) or (Advice("wait"),)
 
@@ -130,29 +142,34 @@ class ReplicatedLedger(Worker):
 
     # --- other members -------------------------------------------------------------------------------
 
-    def handle_query(self, request: dict[str, Any]) -> dict[str, object]:
-        """Return the response to a RAFT request, after the leader transfer or sync that it asks for."""
-        raft_node, response = self.raft_node, dict[str, object]()
-        if isinstance(member := request.get("transfer_to"), str):
+    @handles(LEDGERSTATE)
+    def _report_state(self, session: Session, query: StateQuery) -> LedgerState:
+        raft_node, digest = self.raft_node, None
+        if (member := query.transfer_to) is not None:
             self.proposer.serve(lambda: self._transfer(member), functools.partial(_request_transfer, member))
-        if type(seq := request.get("seq")) is int:
-            raft_node.wait_for(seq, QUERY_TIMEOUT_S / 2)
-            response["digest"] = raft_node.digest_at(seq)
-        if request.get("sync"):
+        if query.creates_ledger and not self._cluster.is_optional(self._cluster.membership.me):
+            self.raft_cluster.ensure_ledger()
+        if query.seq is not None:
+            raft_node.wait_for(query.seq, QUERY_TIMEOUT_S / 2)
+            digest = raft_node.digest_at(query.seq)
+        if query.sync:
             self.proposer.sync()
         raft = raft_node.raft
-        return response | {
-            "voter": raft_node.id, "leader": raft.leader, "is_pending": self._reporter.is_pending,
-            "can_relay": raft_node.can_relay,
-            "level": None if raft.read_index(since_boot_s()) is None else raft.applied,
-        }
+        level = None if raft.read_index(since_boot_s()) is None else raft.applied
+        excused = self._excused.own_word()
+        return LedgerState(
+            raft_node.id, raft.leader, self._reporter.is_pending, raft_node.can_relay, level, digest, excused,
+            tuple(it.id for it in self._cluster.members() if self._cluster.id in excused),
+        )
 
     def _pending_members(self) -> list[str]:
-        """Return the names of the members that may have changes missing from the ledger, or that do not respond."""
-        others = [member.id for member in self._cluster.members() if member.id != self._cluster.id]
-        # Without `knows_gaps`, a member of 0.9.0 that has a gap would report itself as pending.
-        responses = self.checks.query_all(others, {"sync": True, "knows_gaps": True}, SYNC_S)
-        pending = [id for id in others if id not in responses or responses[id].get("is_pending")]
+        """Return the names of the members that may have changes missing from the ledger, or that do not respond.
+
+        Dead members are left out: a majority of the voters has every change that was acknowledged.
+        """
+        others = [it.id for it in self._cluster.members() if it.id != self._cluster.id and it.state != "dead"]
+        responses = self.checks.query_all(others, StateQuery(sync=True, knows_gaps=True), SYNC_S)
+        pending = [id for id in others if id not in responses or responses[id].is_pending]
         return [self._cluster.name_of(id) for id in pending + [self._cluster.id] * self._reporter.is_pending]
 
     def catch_up(self) -> None:
@@ -160,11 +177,16 @@ class ReplicatedLedger(Worker):
         if self.raft_node.raft.voters or self.raft_cluster.find_ledger(ignores_dead=True):
             self.proposer.refresh()
 
+    def look_for_ledger(self, peer: PeerClient) -> None:
+        """If this node has no ledger and the peer has one, begin to fetch it. Raises P2pfsError."""
+        if not self.raft_node.raft.voters:
+            self.raft_cluster.learn_from(peer)
+
     def check_collectable(self) -> None:
-        """Raise P2pfsError unless the local table references all content that any member's ledger references."""
+        """Raise P2pfsError unless the local table references all content that a live member's ledger does."""
         if reason := self.proposer.loss_reason or self._no_leader_reason():
             raise errors.Unready(reason)
-        self.proposer.refresh()
+        self.catch_up()
         if self.raft_node.raft.voters:
             if pending := self._pending_members():
                 raise errors.Unready(f"{', '.join(pending)}: the ledger there is being rebuilt, or did not answer")
@@ -244,4 +266,4 @@ class ReplicatedLedger(Worker):
 
 
 def _request_transfer(member: str, leader: PeerClient) -> str:
-    return member_of(str(query_raft(leader, {"transfer_to": member}, 2 * TRANSFER_S).get("leader")))
+    return member_of(query_raft(leader, StateQuery(transfer_to=member), 2 * TRANSFER_S).leader)

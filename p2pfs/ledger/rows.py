@@ -52,8 +52,10 @@ class RowKey(NamedTuple):
     version: int = 0
 
 
+Outcome = int | RowKey
+"""The sequence number of an applied change, or the key of the row whose precondition failed."""
 CLAIMED = RowKey("claimed")
-"""The outcome of a transaction that must let an older writer go first (`ledger/claims.py`)."""
+"""The outcome of a transaction that must let an older writer go first (`ledger/storage/writer.py`)."""
 TOO_LARGE = RowKey("event")
 """The outcome of a transaction that fits in no Raft entry with the rows that it causes, which are mostly events."""
 
@@ -124,7 +126,7 @@ class Txn(NamedTuple):
     """Preconditions: no row with the same kind, bucket and key has a lower `version`."""
     turn: Turn | None = None
     source: SourceRow | None = None
-    """Only the node that receives CHANGE acts on it (`node/handlers/buckets/ledger_rows.py`)."""
+    """Only the node that receives CHANGE acts on it (`buckets/handlers/ledger_rows.py`)."""
 
     @property
     def weight(self) -> int:
@@ -133,9 +135,9 @@ class Txn(NamedTuple):
         seen = sum(weight(row_key, None) for row_key, _ in self.seen) + sum(weight(it, None) for it in self.first)
         return max(rows, seen + (weight(RowKey(""), "".join(self.origin)) if self.origin else 0))
 
-    def to_wire(self) -> dict[str, Any]:
+    def to_wire(self) -> dict[str, object]:
         """Encode as a JSON object."""
-        fields: dict[str, Any] = {
+        fields: dict[str, object] = {
             "rows": [[*row_key, value] for row_key, value in self.rows],
             "seen": [[*row_key, seq] for row_key, seq in self.seen], "empty": [list(pair) for pair in self.empty],
         }

@@ -49,12 +49,17 @@ class FileSelection:
         self.patterns = patterns
         self.one_file_system = one_file_system
         self.is_strict = is_strict
+        self._lists_excluded = lists_excluded
+        self.start_over()
+
+    def start_over(self) -> None:
+        """Forget what a scan has recorded."""
         self.root = b""
         """The path that is scanned, with which the paths of its entries begin."""
         self.skipped: list[SkippedEntry] = []
         self.excluded = 0
         """The number of excluded entries. A directory counts as one, because it is not read."""
-        self.excluded_paths: list[str] | None = [] if lists_excluded else None
+        self.excluded_paths: list[str] | None = [] if self._lists_excluded else None
         self.checks: list[PatternCheck] = []
         self.has_suspects = False
         """Whether a pattern seems to have missed the entry that it means."""
@@ -121,7 +126,7 @@ class FileSelection:
     def fresh_copy(self) -> FileSelection:
         """Return a fresh selection with the same options, for another scan."""
         return FileSelection(
-            self.patterns, self.one_file_system, self.is_strict, self.keeps_attributes, self.excluded_paths is not None
+            self.patterns, self.one_file_system, self.is_strict, self.keeps_attributes, self._lists_excluded
         )
 
     def _relative(self, path: bytes) -> str:

@@ -60,7 +60,7 @@ def is_of_node(path: bytes) -> bool:
     path = os.path.normpath(os.path.join(os.path.realpath(folder), name))
     while path != b"/":
         path, name = os.path.split(path)
-        own = _own_entries_at(path)
+        own = own_entries_at(path)
         # A disk may also have folders of its user.
         if (not is_folder or name in SUBFOLDERS) if own is None else name in own:
             return True
@@ -76,10 +76,11 @@ def check_not_of_node(target: str) -> None:
 
 def leads_to_node(link: bytes, folder: int) -> bool:
     """Return whether a symbolic link in an open directory is the way to a node's data."""
-    return any(_own_entries_at(link + it, folder) is None for it in _BELOW_LINK)
+    return any(own_entries_at(link + it, folder) is None for it in _BELOW_LINK)
 
 
-def _own_entries_at(path: bytes, folder: int | None = None) -> list[bytes] | None:
+def own_entries_at(path: bytes, folder: int | None = None) -> list[bytes] | None:
+    """Like `own_entries`, for a directory that is not listed yet. One that cannot be opened has none."""
     try:
         fd = os.open(path, _FLAGS | os.O_DIRECTORY, dir_fd=folder)
     except OSError:

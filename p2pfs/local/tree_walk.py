@@ -16,6 +16,7 @@ from typing import Literal, NamedTuple, NoReturn, TypeVar
 from p2pfs import errors
 from p2pfs.base import ini
 from p2pfs.formats.ipld.directory import check_name, quote_name
+from p2pfs.formats.ipld.unixfs import encode_attributes
 from p2pfs.local import node_files
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.local.gitignore import IgnoreRules, Patterns, decode_path
@@ -45,6 +46,10 @@ class FileAttributes(NamedTuple):
     """The 12 permission bits, or None for a symbolic link."""
     seconds: int
     nanoseconds: int
+
+    def encode(self) -> bytes:
+        """Return them as the root of an entry holds them."""
+        return encode_attributes(self.mode, (self.seconds, self.nanoseconds))
 
 
 def stat_attributes(info: os.stat_result) -> FileAttributes:
@@ -175,6 +180,16 @@ def open_file(path: bytes) -> int:
     raise errors.Refused(f"{quote_name(path)} is no longer a regular file")
 
 
+@contextlib.contextmanager
+def opened(path: bytes) -> Iterator[int]:
+    """Like `open_file`, for a `with` block."""
+    fd = open_file(path)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
 class ReadFailed(errors.Refused):
     """A file could not be read completely. Unlike other Refused errors, it concerns only that file."""
 
@@ -238,7 +253,7 @@ def reading(path: bytes | str) -> Iterator[None]:
 
 def _scan_entry(name: bytes, folder: _OpenDir, selection: FileSelection, device: int) -> Event | None:
     """Return the event for a directory entry, or None if it is excluded or skipped."""
-    path, kind = os.path.join(folder.path, name), "unread"
+    path, kind = folder.path.rstrip(b"/") + b"/" + name, "unread"  # os.path.join takes a tenth of a scan
     try:
         info = _lstat(path)
         is_folder = stat.S_ISDIR(info.st_mode)
@@ -299,7 +314,8 @@ def _enter(folder: _OpenDir, info: os.stat_result | None, selection: FileSelecti
     with reading(folder.path):
         fd = os.open(folder.path, DIR_FLAGS)
         try:
-            names = sorted(os.fsencode(name) for name in os.listdir(fd))
+            with os.scandir(fd) as entries:  # listdir would hold each name a second time
+                names = sorted(os.fsencode(entry.name) for entry in entries)
             own = node_entries(fd, folder.path, names)
         finally:
             os.close(fd)

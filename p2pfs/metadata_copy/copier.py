@@ -26,9 +26,10 @@ from p2pfs.metadata_copy.tail import Batch, LedgerChange
 
 log = logging.getLogger(__name__)
 
-STEP_S = 0.5
 SHARED_INTERVAL_S = 60.0
 """How often the journals are copied while other members have them too, and how often an idle copy is looked at."""
+BUSY_INTERVAL_S = 15.0
+"""How often they are copied otherwise while they keep changing. An update costs ten seeks, and the tail has it all."""
 VERIFY_INTERVAL_S = 24 * 3600.0
 RETRY_S = 10.0
 FLUSH_TIMEOUT_S = 5.0
@@ -67,6 +68,12 @@ class _Target:
         return self.job is None or self.job.is_done
 
     @property
+    def may_lag(self) -> bool:
+        """Whether its journals are recent, and its tail has room."""
+        is_recent = time.monotonic() - self.updated_at < BUSY_INTERVAL_S
+        return is_recent and self.copy is not None and self.copy.tail.has_spare_file(self.copy.covered)
+
+    @property
     def is_usable(self) -> bool:
         return self.disk.is_writable and not self.disk.queue.stalled_s
 
@@ -87,6 +94,7 @@ class MetadataCopier:
         self._lock = threading.Lock()
         """For `_targets` and `_sequence`. It is never held during I/O."""
         self._sequence = 0
+        self._last_sources: Sources = {}
         self._is_large = False
         """Whether a whole copy takes too long for a write to wait for it."""
 
@@ -110,16 +118,26 @@ class MetadataCopier:
         """Whether writes go on although too few disks have a copy so far. Does not block."""
         return self._is_large and self._lacks_manifests()
 
-    def step(self, is_shared: bool) -> None:
-        """Start the updates that are due. `is_shared` means that other members have the catalog and the ledger."""
+    def step(self, is_shared: bool, may_wait: bool = False) -> float:
+        """Start the updates that are due, and return for how long none will be, unless the files or the disks change.
+
+        `is_shared` means that other members have the catalog and the ledger. If it `may_wait`, it does so for journals
+        that have changed since the last step.
+        """
         with self._step_lock:
+            finished = {it.job for it in self._targets if it.is_idle}
             if (sources := self._read_sources()) is None:
-                return
+                return 0.0
             self._is_large = sum(it.size for it in sources.values()) >= LARGE_BYTES
+            is_busy, self._last_sources = may_wait and sources != self._last_sources, sources
             targets, holders = self._follow_disks(), self._choose()
             for target in targets:
                 if target.is_idle and time.monotonic() >= target.retry_at:
-                    self._advance(target, holders, sources, is_shared)
+                    self._advance(target, holders, sources, is_shared or (is_busy and target.may_lag))
+            if (is_busy and not is_shared) or any(it.error or it.job not in finished for it in targets):
+                return 0.0
+            left_s = (it.updated_at + SHARED_INTERVAL_S - time.monotonic() for it in holders)
+            return min((it for it in left_s if it > 0), default=math.inf)
 
     def append(self, pins: str, ledger: Sequence[tuple[int, str]]) -> None:
         """Sync changes that `data_dir` has to the tails of as many disks as have each block.
@@ -219,23 +237,23 @@ class MetadataCopier:
             chosen.append(rest.pop(0))
         return chosen
 
-    def _advance(self, target: _Target, holders: list[_Target], sources: Sources, is_shared: bool) -> None:
+    def _advance(self, target: _Target, holders: list[_Target], sources: Sources, skips_journals: bool) -> None:
         is_holder = any(it is target for it in holders)
         if target.copy is None:
             self._start(target, None)
         elif is_holder or (target.error and target.is_usable and len(holders) < self._copies()):
-            if target.error or self._is_due(target, sources, is_shared):
+            if target.error or self._is_due(target, sources, skips_journals):
                 self._start(target, sources)
         elif target.copy.exists and not target.disk.fault and _is_replaced(target.copy, holders):
             self._start(target, None)  # an outdated copy is of no use, and holds secrets
 
-    def _is_due(self, target: _Target, sources: Sources, is_shared: bool) -> bool:
+    def _is_due(self, target: _Target, sources: Sources, skips_journals: bool) -> bool:
         if target.copied is None:
             return True
         changes = self._changes(target, sources)
         if time.monotonic() - target.updated_at > SHARED_INTERVAL_S:
             return bool(changes) or self._disks.sleep.allows_routine()
-        return bool(changes.difference(JOURNALS if is_shared else ()))
+        return bool(changes.difference(JOURNALS if skips_journals else ()))
 
     def _changes(self, target: _Target, sources: Sources) -> set[str]:
         """The mere passing of time wakes no disk. An old `clock` only makes a restored node wait before it expires."""

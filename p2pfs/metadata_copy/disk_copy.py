@@ -39,8 +39,10 @@ CATALOG, LEDGER = JOURNALS = ("catalog.jsonl", "ledger.jsonl")
 _NOT_TEXT = re.compile(rb"[\x00-\x08\xf8-\xff]")
 SETTINGS = "settings.json"
 """The node's options without its secrets, for a restore without its configuration."""
+OWN_SECRET, SECRET_COPY = "own-secret", "own-secret.copy"
+"""Only the copy has a checksum. The first holds the bare secret, which is what older versions read."""
 SMALL_FILES = (
-    "identity.pem", "own-secret", "own-secret.copy", "cluster", clock_file.FILE, *members_file.COPIES,
+    "identity.pem", OWN_SECRET, SECRET_COPY, "cluster", clock_file.FILE, *members_file.COPIES,
     *revoked_file.COPIES, registry.LIST_FILE, SETTINGS, FORMAT_FILE,
 )
 BEFORE_LOSS = {CATALOG: "catalog-before-loss.jsonl", LEDGER: "ledger-before-loss.jsonl"}

@@ -99,7 +99,7 @@ class MetadataMerge:
         number = int(version) if version.isdigit() else 1 + sum(assumed)
         if number > datadir.FORMAT:
             raise errors.Refused(f"the metadata on {copy.disk} was written by a newer p2pfs; start that version")
-        for feature in (*assumed, datadir.WITH_PACKS, datadir.WITH_CUTS):
+        for feature in (*assumed, *datadir.Packing.ALL.features, datadir.WITH_CUTS):
             if (number - 1) & feature:
                 datadir.upgrade_format(str(self._data_dir), feature)
 

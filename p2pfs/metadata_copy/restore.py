@@ -20,7 +20,6 @@ from p2pfs.catalog import catalog_dump
 from p2pfs.catalog.catalog import INCOMPLETE_KEY
 from p2pfs.cluster import clock_file
 from p2pfs.disks import datadir, layout
-from p2pfs.disks.blocks import scrub_state
 from p2pfs.disks.set import registry
 from p2pfs.disks.set.disk_identity import Directory, explaining_owner
 from p2pfs.disks.set.disk_queue import DiskQueue
@@ -47,6 +46,7 @@ from p2pfs.metadata_copy.position import (
 )
 from p2pfs.metadata_copy.settings_file import parse_settings
 from p2pfs.metadata_copy.tail import pin_lines
+from p2pfs.repair.scrub import scrub_schedule
 
 T = TypeVar("T")
 
@@ -203,7 +203,7 @@ def check_mounted(data_dir: str, manifest: Manifest) -> None:
 
 def _write_files(data_dir: str, disk: str, manifest: Manifest, disks: Sequence[str], opens_buckets: bool) -> None:
     _remove_files(data_dir)
-    scrub_state.save_unknown(data_dir)
+    scrub_schedule.save_unknown(data_dir)
     batches, ledger = read_tails(disks, manifest), manifest.files.get(LEDGER)
     later = {CATALOG: pin_lines(batches), LEDGER: later_ledger_lines(disk, manifest, batches)}
     # Even without a catalog in the copy, this header says that pins may be missing.
@@ -226,7 +226,7 @@ def ledger_header(stored: bytes, opens_buckets: bool) -> bytes:
 
 def _remove_files(data_dir: str, *more: str) -> None:
     try:
-        for name in (*JOURNALS, *SMALL_FILES, scrub_state.FILE, *more):
+        for name in (*JOURNALS, *SMALL_FILES, scrub_schedule.FILE, *more):
             with contextlib.suppress(FileNotFoundError):
                 os.unlink(os.path.join(data_dir, name))
     except OSError as error:

@@ -112,6 +112,10 @@ class Tail:
         """The sequence number of the newest batch, or 0."""
         return max(it.last for it in self._files)
 
+    def has_spare_file(self, covered: int) -> bool:
+        """Return whether a full file could be followed by the other, without growing."""
+        return min(it.last for it in self._files) <= covered
+
     def prepare(self) -> None:
         """Create the files that are missing, but not their folder: the disk may have been unmounted meanwhile."""
         with self._lock:

@@ -8,10 +8,13 @@ from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.disks.set.disk_set import DiskSet
 from p2pfs.formats.problems import Advice, Problem
-from p2pfs.metadata_copy.copier import STEP_S, MetadataCopier
+from p2pfs.metadata_copy.copier import MetadataCopier
 from p2pfs.metadata_copy.disk_copy import SMALL_FILES
 from p2pfs.worker import Worker
 
+STEP_S = 0.5
+IDLE_S = 10.0
+"""For files that change without a job of `LocalStore`, as a journal does when it is compacted."""
 REVOCATION_TIMEOUT_S = 25.0
 """Long enough for disks to spin up."""
 
@@ -23,7 +26,7 @@ class MetadataCopyWorker(Worker):
         super().__init__("copy-metadata", green.Group("node"))
         self.guard = copier.guard
         self._copier, self._disks, self._local, self._cluster = copier, disks, local, cluster
-        self._add_loop("copy-metadata", self._step)
+        self._add_loop("copy-metadata", self._step, wakes_on=[local.changes, cluster.changes])
 
     def stop(self) -> None:
         """Stop, and copy the last changes. The catalog and the ledger should be closed first."""
@@ -39,10 +42,11 @@ class MetadataCopyWorker(Worker):
         """Give the disks a few seconds to take a change of disks or members. A lost one can simply be made again."""
         self._local.run(self._copier.flush, SMALL_FILES)
 
-    def _step(self) -> float:
-        if self._disks.is_used and not self._cluster.has_disk_fault:
-            self._local.run(self._copier.step, bool(self._cluster.live_peers()))
-        return STEP_S
+    def _step(self) -> green.Idle:
+        if not self._disks.is_used or self._cluster.has_disk_fault:
+            return green.Idle(STEP_S)
+        due_s = self._local.run_check(self._copier.step, bool(self._cluster.live_peers()), may_wait=True)
+        return green.Idle(STEP_S, min(IDLE_S, due_s))
 
     def problems(self) -> list[Problem]:
         """Report disks with newer metadata than `data_dir`, and copies that fail."""

@@ -1,1 +1,1 @@
-"""The records and rules of copies of other clusters (docs/internals/COPYING.md)."""
+"""Copies of other clusters and of S3 servers (docs/internals/COPYING.md)."""

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from p2pfs.buckets.read_only import violated_claim
+from p2pfs.buckets.mirror_write_guard import violated_claim
 from p2pfs.buckets.rows import VERSION_KINDS
 from p2pfs.ledger.rows import MAX_VALUE_BYTES, MIN_VERSION, MIRROR, Row, RowKey, Txn, value_of, weight
-from p2pfs.ledger.storage.rules import Batch, Trigger
-from p2pfs.mirror import history
+from p2pfs.ledger.storage.transaction_hooks import Batch, Trigger
+from p2pfs.mirror import point_in_time
 from p2pfs.mirror.records import PROMOTED, Mirror, load_record
 
 MAX_MIRRORS = 16
@@ -52,7 +52,9 @@ class MirroredBuckets(Trigger):
             for mirror, marker in self._of(row_key.bucket) if row_key.kind in VERSION_KINDS else ():
                 if (old := self._reader.row(row_key)) and old.seq <= marker.seq:
                     # The bucket has its own lock, so this one must not bind the mirror.
-                    retained_key, value = history.retain(mirror, history.without_lock(old), value_of(marker)["epoch"])
+                    retained_key, value = point_in_time.retain(
+                        mirror, point_in_time.without_lock(old), value_of(marker)["epoch"]
+                    )
                     if len(value) <= MAX_VALUE_BYTES:  # only an adopted row can be longer
                         rows[retained_key] = value
         return rows

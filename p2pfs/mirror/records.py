@@ -9,20 +9,16 @@ from __future__ import annotations
 import fnmatch
 from typing import Literal, NamedTuple, TypeVar
 
-import xxhash
-
 from p2pfs import errors
-from p2pfs.backup.ledger_merge import PIN, Scope
 from p2pfs.buckets.names import SCHEME
 from p2pfs.buckets.rows import BUCKET, VERSION_KINDS, dump_value
-from p2pfs.catalog.pins import PARTITIONS
 from p2pfs.formats.json_records import decode, encode
 from p2pfs.ledger.rows import MIRROR, Row, RowKey, value_of
 from p2pfs.mirror.mass_deletion import LossWindow
+from p2pfs.restore.ledger_merge import Scope
+from p2pfs.restore.pin_rows import PIN, distinct
 
 R = TypeVar("R")
-PIN_GROUPS = tuple(f"{number:02x}" for number in range(PARTITIONS))
-"""A pin's row has its partition in place of a bucket. These are too short for a bucket's name."""
 PROGRESS, REQUESTS, CHECKPOINT, FAILED = "progress", "requests", "checkpoint", "failed"
 RETAINED = "retained-"
 """Followed by a kind: the rows that the source has replaced or deleted."""
@@ -167,11 +163,6 @@ class Follower(NamedTuple):
 def group_of(row_key: RowKey) -> str:
     """Return a row's bucket, a pin's partition, or "" for an access key."""
     return row_key.key if row_key.kind == BUCKET else row_key.bucket
-
-
-def distinct(*parts: object) -> int:
-    """Return a row version that keeps the rows of one key apart."""
-    return xxhash.xxh3_64_intdigest(" ".join(map(str, parts)).encode()) >> 1
 
 
 def dump_record(record: object) -> str:

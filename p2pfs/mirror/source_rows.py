@@ -7,12 +7,10 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.access.key_format import KEY_KINDS
-from p2pfs.backup import ledger_merge
-from p2pfs.backup.ledger_merge import PIN
 from p2pfs.buckets.rows import BUCKET, VERSION_KINDS, BucketInfo, Object, dump_value
-from p2pfs.catalog.pins import Pin, partition_of
-from p2pfs.ledger.rows import MAX_VALUE_BYTES, Row, RowKey, value_of
-from p2pfs.mirror.records import PIN_GROUPS, distinct
+from p2pfs.ledger.rows import MAX_VALUE_BYTES, Row, value_of
+from p2pfs.restore import ledger_merge
+from p2pfs.restore.pin_rows import PIN, pin_of, pin_row
 
 LEDGER_KINDS = (BUCKET, *KEY_KINDS, *VERSION_KINDS)
 """The kinds that a source shows."""
@@ -80,21 +78,6 @@ def _is_version(value: Mapping[str, Any]) -> bool:
         and all(type(it) is int and 0 <= it <= MAX_SIZE for it in numbers)
         and all(len(run) == 2 for run in runs) and sum(count for _, count in runs) <= MAX_PARTS
     )
-
-
-def pin_row(pin: Pin) -> Row:
-    """Present a catalog record as a row, with its stamp as the sequence number."""
-    fields = {name: it for name, it in source_fields(pin.to_wire()).items() if name not in ("name", "removed")}
-    row_key = RowKey(PIN, PIN_GROUPS[partition_of(pin.key)], pin.name, distinct(pin.cid))
-    return Row(row_key, pin.stamp, None if pin.removed else dump_value(fields))
-
-
-def pin_of(row: Row) -> Pin:
-    """The inverse of `pin_row`, with the row's redundancy. Raises Malformed."""
-    try:
-        return Pin.from_wire({"replicas": 1, **value_of(row), "name": row.row_key.key, "removed": False})
-    except errors.ProtocolError as error:
-        raise errors.Malformed(str(error)) from None
 
 
 def standby_settings(settings: Mapping[str, Any]) -> str:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import struct
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
 from p2pfs.net import dns
-from p2pfs.net.framed_socket import Stream, TimeLimits
-from p2pfs.net.timeouts import PollPeer, no_poll
+from p2pfs.net.framed_socket import Stream
+from p2pfs.net.timeouts import PollPeer, TimeLimits, no_poll
 from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import AnyVerb, Part, Request, Response, Streaming, Verb
 
 if TYPE_CHECKING:
     import ssl
@@ -31,6 +33,8 @@ class Connection:
         self.is_broken = False
         self.is_streaming = False
         """A streaming response has not been read to its end, so the next read would return the rest of it."""
+        self.has_current_verbs = False
+        """Its response to HELLO has shown that the peer is newer than 0.9.0. Otherwise former names are sent."""
 
     @property
     def parts(self) -> tuple[Stream, ssl.SSLSocket | None]:
@@ -51,6 +55,25 @@ class Connection:
 
         return tls.identify_peer(self._tls_sock).id if self._tls_sock is not None else None
 
+    def call(
+        self, verb: Verb[Request, Response], request: Request, first_byte_s: float | None = None,
+        ack_s: float | None = None,
+    ) -> Response:
+        """Like `request`, with the verb's messages instead of bytes."""
+        words, body = wire.encode_request(verb, request)
+        response = self.request(verb.name, *words, body=body, first_byte_s=first_byte_s, ack_s=ack_s)
+        return wire.decode_body(verb.response, response)
+
+    def call_streaming(
+        self, verb: Streaming[Request, Part, Response], request: Request, on_part: Callable[[Part], None]
+    ) -> Response:
+        """Like `call`, and pass each part to `on_part` as it arrives."""
+        words, body = wire.encode_request(verb, request)
+        response = self.stream(verb.name, *words, body=body)
+        for part in response:
+            on_part(wire.decode_body(verb.part, part))
+        return wire.decode_body(verb.response, response.result)
+
     def request(
         self, name: str, *args: Any, body: Buffer | None = None, first_byte_s: float | None = None,
         ack_s: float | None = None,
@@ -67,11 +90,13 @@ class Connection:
                 self._stream.await_ack(ack_s)
             return self._stream.read_body(self._final_reply(name, first_byte_s).length)
 
-    def request_joined(self, name: str, *args: Any, pieces: Sequence[Buffer], first_byte_s: float) -> bytes:
-        """Like `request`, with a body that is sent from several buffers without joining them."""
+    def request_joined(
+        self, name: str, *args: Any, pieces: Sequence[Buffer], first_byte_s: float, head: bytes = b""
+    ) -> bytes:
+        """Like `request`, with a body that is a short `head` and several buffers, which are sent without a copy."""
         with _BreakOnError(self):
-            line = wire.format_line(wire.VERBS[name], *args, length=sum(map(len, pieces)))
-            self._stream.send(line, *pieces, is_alone=True)
+            line = wire.format_line(wire.VERBS[name], *args, length=len(head) + sum(map(len, pieces)))
+            self._stream.send(line + head, *pieces, is_alone=True)
             return self._stream.read_body(self._final_reply(name, first_byte_s).length)
 
     def request_into(self, view: memoryview, name: str, *args: Any, first_byte_s: float | None = None) -> int:
@@ -84,14 +109,14 @@ class Connection:
 
     def request_scattered(
         self, name: str, *args: Any, header_bytes: int, views_for: Callable[[bytes, int], Sequence[memoryview]],
-        first_byte_s: float,
+        first_byte_s: float, body: bytes | None = None,
     ) -> Sequence[memoryview]:
         """Send a request whose response is a header and then pieces, and return the views that these have filled.
 
         `views_for` takes the header and the pieces' total length, and returns views of that length or raises.
         """
         with _BreakOnError(self):
-            self._send(wire.VERBS[name], args, None, ())
+            self._send(wire.VERBS[name], args, body, ())
             length = self._final_reply(name, first_byte_s, max_body=header_bytes + wire.MAX_RUN).length
             views = views_for(self._stream.read_body(min(length, header_bytes)), length - header_bytes)
             self._stream.read_all(views, is_alone=True)
@@ -121,10 +146,10 @@ class Connection:
             self._stream.send(lines, poll_peer=poll_peer)
 
     def _send(
-        self, verb: wire.Verb, args: tuple[Any, ...], body: Buffer | None, fds: tuple[int, ...],
+        self, verb: AnyVerb, args: tuple[Any, ...], body: Buffer | None, fds: tuple[int, ...],
         poll_peer: PollPeer = no_poll,
     ) -> None:
-        line = wire.format_line(verb, *args, length=None if body is None else len(body))
+        line = wire.format_line(verb, *args, length=len(body or b""), is_former=not self.has_current_verbs)
         if fds:
             self._stream.send_with_descriptors(line, fds, poll_peer)
             line = b""
@@ -144,6 +169,11 @@ class Connection:
         self.is_broken = True
         self._stream.close()
 
+    def reset_on_close(self) -> None:
+        """Have TCP reset it however it ends, so that a node that wakes up later sees that nobody awaits an answer."""
+        if self._tls_sock is not None:
+            self._tls_sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
     def shutdown(self) -> None:
         """Shut the connection down, waking any other thread that is blocked on it."""
         self._stream.shutdown()
@@ -157,7 +187,7 @@ class Connection:
 class ResponseStream(Iterator[bytes]):
     """Iterates over the parts of a streaming response. Afterwards `result` holds the body of the final line."""
 
-    def __init__(self, connection: Connection, stream: Stream, verb: wire.Verb) -> None:
+    def __init__(self, connection: Connection, stream: Stream, verb: AnyVerb) -> None:
         self._connection = connection
         self._stream = stream
         self._verb = verb

@@ -302,6 +302,11 @@ class Stream:
             raise errors.ProtocolError("no descriptor came with the request")
         return self._descriptors.popleft()
 
+    def close_descriptors(self) -> None:
+        """Close those that were passed and not taken."""
+        while self._descriptors:
+            os.close(self._descriptors.popleft())
+
     # --- writing -------------------------------------------------------------------------------------
 
     def send(
@@ -407,6 +412,11 @@ class Stream:
         text = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
         return errors.Unreachable(f"the connection to {self.peer_name} broke: {text}")
 
+    def is_reset(self) -> bool:
+        """Return whether the peer is known to be gone. What it had sent before may still be readable."""
+        self.is_gone = self.is_gone or bool(self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+        return self.is_gone
+
     def linger(self) -> None:
         """Give the peer time to read our last message before `close`.
 
@@ -422,8 +432,7 @@ class Stream:
     def close(self) -> None:
         """Close the socket and all unclaimed descriptors, waking any task that is blocked in a read or send."""
         self.is_gone = True
-        while self._descriptors:
-            os.close(self._descriptors.popleft())
+        self.close_descriptors()
         with contextlib.suppress(OSError):
             self._shut(socket.SHUT_RDWR)
         self._sock.close()

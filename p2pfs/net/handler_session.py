@@ -1,18 +1,21 @@
-"""A handler's view of a connection: the caller's identity, the request's body and records, and the response."""
+"""How a method becomes the handler of a verb, and what it sees of its connection: the caller, bodies and records."""
 
 from __future__ import annotations
 
+import functools
+import inspect
 import os
 import stat
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeVar
 
 from p2pfs import errors, metrics
 from p2pfs.net import connection_limits
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.protocol import wire
-from p2pfs.protocol.rights import Right
+from p2pfs.protocol.rights import ROLES, Right
+from p2pfs.protocol.verbs import NOTHING, AnyVerb, Request, Response, Verb
 from p2pfs.protocol.wire import Line
 
 
@@ -28,13 +31,13 @@ class Session:
         self.is_busy = False
         """Whether a request is being handled."""
         self.is_reversed = False
-        """The peer reverse-dialled this connection for our use (see LEND), so shutdown need not wait for it."""
+        """The peer reverse-dialled this connection for our use (REVERSE), so shutdown need not wait for it."""
         self.sent_bytes = 0
         """The response bytes sent so far."""
         self.title = ""
         """A description of the request, if its request line does not give one."""
-        self.progress: Callable[[], dict[str, Any]] | None = None
-        """Returns the request's progress: `bytes`, and `size` if known. If None, `sent_bytes` is used."""
+        self.progress: Callable[[], object] = object
+        """Returns what the request reports as its progress."""
         self.is_paused: Callable[[], bool] = bool
         """Returns whether the request is waiting for a slow client."""
         self.owed_bytes = 0
@@ -49,12 +52,30 @@ class Session:
         """The key for the caller's share of the node's buffers. None for the control socket, which is unlimited."""
         return None if self.peer.kind == "local" else connection_limits.quota_key(self.peer)
 
+    @property
+    def member_id(self) -> str:
+        """The caller's ID as authenticated by TLS, for a verb that only members may send."""
+        assert self.peer.id is not None, "the rights were checked earlier"
+        return self.peer.id
+
+    def rights_as(self, role: str | None) -> Right:
+        """Return the caller's rights, limited to the role of the user for whom it acts."""
+        return self.peer.rights & ROLES[role or "admin"]
+
+    def check_awaited(self) -> None:
+        """Raise Interrupted if a remote client has reset the connection. Call it before a commit.
+
+        While this node was frozen, the client may have gone on at another, and written a newer version since.
+        """
+        if self.peer.kind == "client" and self._stream.is_reset():
+            raise errors.Interrupted("the client has given the request up")
+
     def begin(self) -> None:
         """Reset the per-request state. The server calls this before each request."""
         self.unread_bytes = 0
         self.has_replied = self.is_reversed = False
         self.sent_bytes = 0
-        self.title, self.progress, self.is_paused = "", None, bool
+        self.title, self.progress, self.is_paused = "", object, bool
         self.traffic = metrics.RequestStats()  # discards the counts until a request is parsed
 
     def body(self) -> bytes:
@@ -161,3 +182,56 @@ class Session:
         self.sent_bytes += size
         self.traffic.sent_bytes += size
         self._stream.send(wire.format_ok(size), *pieces, is_alone=True)
+
+
+Handler = Callable[[Session, Line], None]
+"""Serves a request whose line has been read, and sends the response."""
+
+
+class Replied:
+    """What a method returns if it has sent the response itself, as from buffers that it must give back."""
+
+
+REPLIED = Replied()
+Owner = TypeVar("Owner")
+_Actions = dict[str, tuple[AnyVerb, Callable[[Session, Any], object]]]
+"""The handlers of one verb. That of the action "" takes what no other does."""
+Method = Callable[[Owner, Session, Request], Response | Replied]
+
+
+def handles(
+    *verbs: Verb[Request, Response],
+) -> Callable[[Method[Owner, Request, Response]], Method[Owner, Request, Response]]:
+    """Mark a method as the handler of a verb, for `handlers_of`. It takes the request, and returns the response."""
+    def mark(method: Method[Owner, Request, Response]) -> Method[Owner, Request, Response]:
+        vars(method)["verbs"] = verbs
+        return method
+
+    return mark
+
+
+def handlers_of(*owners: object) -> dict[str, Handler]:
+    """Return the marked methods of these objects, by the name of their verb."""
+    actions: dict[str, _Actions] = {}
+    for owner in owners:
+        for name, method in inspect.getmembers(type(owner), inspect.isfunction):
+            for verb in vars(method).get("verbs", ()):
+                actions.setdefault(verb.name, {})[verb.action] = verb, getattr(owner, name)
+    return {name: functools.partial(_serve, it) for name, it in actions.items()}
+
+
+def _serve(actions: _Actions, session: Session, line: Line) -> None:
+    if not any(actions):
+        verb, method = actions[""]
+        body = b"" if verb.body_type is NOTHING else session.body()
+    else:
+        action, rest = wire.split_action(line, body := session.body())
+        if isinstance(action, str) and action in filter(None, actions):
+            (verb, method), body = actions[action], rest
+        elif "" in actions:
+            verb, method = actions[""]
+        else:
+            raise errors.UsageError(f"{line.verb.name} has no action {action!r:.40}; there are: {', '.join(actions)}")
+    response = method(session, wire.decode_request(verb, line.args, body))
+    if response is not REPLIED:
+        session.reply(wire.encode_body(response))

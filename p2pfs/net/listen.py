@@ -56,6 +56,15 @@ def has_lost_address(listener: socket.socket) -> bool:
     return False
 
 
+def host_towards(address: str) -> str:
+    """Return this machine's IP address on the route to HOST:PORT, as it stands before a port. Raises OSError."""
+    family, kind, _, _, target = socket.getaddrinfo(*split_address(address), type=socket.SOCK_DGRAM)[0]
+    with socket.socket(family, kind) as probe:
+        probe.connect(target)  # connecting a UDP socket sends nothing
+        host = probe.getsockname()[0]
+    return f"[{host}]" if ":" in host else str(host)
+
+
 def _cannot_listen(address: str, option: str, same_host: str, error: OSError | UnicodeError) -> errors.P2pfsError:
     prefix, code = f"cannot listen on {address}", getattr(error, "errno", None)
     if isinstance(error, socket.gaierror) or code == errno.EADDRNOTAVAIL:

@@ -23,26 +23,17 @@ from p2pfs.net import connection_limits, listen, tls
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.connection_limits import ConnectionLimiter, UnauthenticatedClient
-from p2pfs.net.framed_socket import Stream, TimeLimits
-from p2pfs.net.handler_session import Session
+from p2pfs.net.framed_socket import Stream
+from p2pfs.net.handler_session import Handler, Session
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.net.tls import PeerFilter, PeerIdentity
 from p2pfs.protocol import rights, wire
 from p2pfs.protocol.rights import Right
 from p2pfs.protocol.wire import Line
 
-MESSAGE_WEIGHTS = {"HAVE": 1 / 3, "LOCATE": 1 / 3, "DISCARD": 1.0, "PIN": 2.0}
-"""The relative cost of a message byte, charged against `connection_limits.MESSAGE_BYTES_PER_S`. Other control verbs
-have weight 1, and all remaining verbs 0.
-"""
 RESPONSE_WEIGHT = 1 / 4
-"""The weight of a response byte."""
-PROBES = ("HELLO", "PING", "PINGREQ", "MEMBERS")
-"""These messages have their own rate limit, because a member that answers a probe late is declared dead."""
-RAFT = ("KEEP", "LEARN", "ENTER", "NEWEST")
-RAFT_FACTOR = 64
-"""These have their own rate limit, this many times as high, because every request for an object waits for them."""
+"""Like `Verb.weight`, for a byte of the response."""
 
-Handler = Callable[[Session, Line], None]
 __all__ = ["Server", "Session"]
 
 log = logging.getLogger(__name__)
@@ -115,6 +106,7 @@ class Dispatcher:
             return False
         if isinstance(error, errors.DeadlinePassed) and not session.is_busy:
             return False  # an idle connection, or an incomplete line
+        stream.close_descriptors()  # or the next request would take them for its own
         stream.send(wire.format_error(error))
         if error.is_fatal or wire.VERBS[verb].streams_in:
             stream.linger()
@@ -124,13 +116,12 @@ class Dispatcher:
 
     def _handle(self, session: Session, line: Line) -> None:
         """Call the request's handler, after a delay if the member has exceeded its message rate."""
-        peer, name = session.peer, line.verb.name
-        weight = MESSAGE_WEIGHTS.get(name, float(line.verb.is_control)) if peer.kind == "member" else 0.0
-        kind, factor = ("raft", RAFT_FACTOR) if name in RAFT else ("probes" if name in PROBES else "messages", 1)
+        peer, (kind, factor) = session.peer, line.verb.budget
+        weight = line.verb.weight if peer.kind == "member" else 0.0
         size = connection_limits.REQUEST_COST_BYTES + weight * line.length
         if weight and (wait_s := self._limiter.charge(peer, kind, size / factor)) > 0:
             time.sleep(wait_s)
-        self._handlers[name](session, line)
+        self._handlers[line.verb.name](session, line)
         if weight:
             self._limiter.charge(peer, kind, RESPONSE_WEIGHT * session.sent_bytes / factor)
 

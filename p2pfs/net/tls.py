@@ -23,7 +23,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.base.secret_files import require_private
+from p2pfs.base.secret_permissions import require_private
 from p2pfs.net.pem import checked, in_memory, load_chain
 from p2pfs.protocol import invitation, rights
 from p2pfs.protocol.rights import Right

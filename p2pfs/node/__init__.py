@@ -1,1 +1,1 @@
-"""The node daemon. This is the only package that combines `core`, `store`, `net` and `green`."""
+"""Wires the components of a node together, and supervises its gateway processes."""

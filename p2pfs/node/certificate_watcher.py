@@ -15,13 +15,13 @@ from pathlib import Path
 from cryptography import x509
 
 from p2pfs import errors, green
-from p2pfs.access.identity import Identity
+from p2pfs.access import auto_https
+from p2pfs.access.node_identity import Identity
 from p2pfs.config import Config
 from p2pfs.formats.problems import Advice, Problem
 from p2pfs.net.pem import read_file
 from p2pfs.net.tls import load_pem
-from p2pfs.node import auto_https
-from p2pfs.node.gateway_process import GatewaySupervisor
+from p2pfs.node.gateway_supervisor import GatewaySupervisor
 from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)

@@ -23,10 +23,10 @@ from p2pfs.base import linux
 LISTENER_FD = 3
 """The descriptor on which the process inherits the listening socket, as with systemd (sd_listen_fds(3))."""
 STAMP_FD, COUNTS_FD, STAMP_BYTES = 4, 5, 8
-"""Those of `gateway/common/siblings.py`."""
+"""Those of `gateway/common/sibling_processes.py`."""
 MAX_COUNTS_BYTES = 256 * 1024
-TICK_S = 2.0
-"""Twice the interval of the heartbeats."""
+TICK_S = 5.0
+"""More than the longest interval of the heartbeats."""
 PROGRAM = (
     "import sys; sys.path.insert(0, sys.argv[1]); import p2pfs.patched; "
     "from p2pfs.gateway.main import main; main()"

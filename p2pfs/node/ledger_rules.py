@@ -10,7 +10,7 @@ from p2pfs.buckets.events.event_outbox import BACKLOGS, Outbox
 from p2pfs.buckets.quotas import Quotas
 from p2pfs.buckets.rows import BUCKET
 from p2pfs.ledger.rows import MIRROR, Txn
-from p2pfs.ledger.storage.rules import Rules
+from p2pfs.ledger.storage.transaction_hooks import Rules
 from p2pfs.mirror.mirrored_buckets import MirroredBuckets
 from p2pfs.shares.dead_links import DeadLinks
 

@@ -9,52 +9,38 @@ import time
 from collections.abc import Callable
 
 from p2pfs import errors, green, metrics
-from p2pfs.access.access_keys import AccessKeys
-from p2pfs.access.identity import Identity, check_data_dir, new_node_remedy, warn_if_id_unset
+from p2pfs.access.gateway_endpoints import Gateways, Provisioning
 from p2pfs.access.invitations import Invitations
-from p2pfs.access.revoker import Revoker
-from p2pfs.buckets.bucket_objects import Objects
-from p2pfs.buckets.events.notifier import Notifier, prepare_senders
+from p2pfs.access.node_identity import Identity, check_data_dir, new_node_remedy, warn_if_id_unset
+from p2pfs.admin.drain import DRAINING
+from p2pfs.buckets.events.notifier import prepare_senders
 from p2pfs.buckets.lifecycle_worker import LifecycleWorker
-from p2pfs.buckets.master_keys.keyring import Keyring
 from p2pfs.buckets.master_keys.master_key_worker import MasterKeyWorker
-from p2pfs.buckets.master_keys.master_keys import MasterKeys
-from p2pfs.buckets.master_keys.recovery_keys import RecoveryKeys
-from p2pfs.catalog.anti_entropy import AntiEntropy
 from p2pfs.catalog.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
-from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.catalog.tail_writer import TailWriter
 from p2pfs.cluster.clock_file import load_checkpoint, save_checkpoint
 from p2pfs.cluster.cluster_clock import ClusterClock
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.gossip import Gossip
-from p2pfs.cluster.handshake import Caller, new_instance
 from p2pfs.cluster.members_file import COPIES, has_other_members, is_list_lost, load_members
 from p2pfs.cluster.membership_saver import MembershipSaver
+from p2pfs.cluster.peer_client import Caller, new_instance
 from p2pfs.cluster.peer_registry import Peers
+from p2pfs.cluster.release_check import refusing_older
 from p2pfs.cluster.reverse_dial import ReverseDialer
 from p2pfs.cluster.revoked_file import load_revoked, repair_revoked
 from p2pfs.cluster.swim.member import Member, default_zone
-from p2pfs.cluster.swim.membership import MemberChange, Membership, SwimTiming
+from p2pfs.cluster.swim.membership import Membership
 from p2pfs.cluster.swim.revocation import Revocations
+from p2pfs.cluster.swim.table import MemberChange, SwimTiming
 from p2pfs.config import Config
-from p2pfs.content.block_leases import Uncommitted
 from p2pfs.content.blocks_in_flight import busy_disks, choose_page_size, scale_pools
-from p2pfs.content.fetch_block import Fetcher
-from p2pfs.content.reading.reader import Reader
-from p2pfs.content.reading.small_reads import SmallReader
-from p2pfs.content.replicate import Replicator
-from p2pfs.content.stripes.components import StripeStore
-from p2pfs.content.upload import Uploads
-from p2pfs.conversion.pending_records import PendingRecords
-from p2pfs.disks.buffers import BufferPool
+from p2pfs.disks.age_clock import since_boot_s
 from p2pfs.disks.datadir import lock_data_dir, prepare_data_dir
-from p2pfs.disks.layout import TEMP
 from p2pfs.disks.local_store import LocalStore
+from p2pfs.formats.placement import PART_TIME_ZONE
 from p2pfs.formats.problems import KIT_ADVICE
 from p2pfs.formats.redundancy import parity_replicas
-from p2pfs.health.traffic_samples import TrafficLog
-from p2pfs.ledger.replicated_ledger import ReplicatedLedger
 from p2pfs.metadata_copy.copier import MetadataCopier
 from p2pfs.metadata_copy.disk_copy import CATALOG, LEDGER
 from p2pfs.metadata_copy.position import own_position
@@ -62,39 +48,28 @@ from p2pfs.metadata_copy.rollback_guard import RollbackGuard
 from p2pfs.metadata_copy.settings_file import save_settings
 from p2pfs.metadata_copy.worker import MetadataCopyWorker
 from p2pfs.net.bulk_tls import BodyThreads
-from p2pfs.net.pacing.spool import Spool
+from p2pfs.net.handler_session import Handler, handlers_of
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
-from p2pfs.node import gateway_child
-from p2pfs.node.alerts.worker import AlertWorker
 from p2pfs.node.certificate_watcher import CertificateWatcher
-from p2pfs.node.conversion.worker import ConversionWorker
-from p2pfs.node.gateway_process import GatewaySupervisor, spool_limits
-from p2pfs.node.handlers import verb_table
+from p2pfs.node.engine import Engine
+from p2pfs.node.gateway_supervisor import GatewaySupervisor, spool_limits
 from p2pfs.node.ledger_rules import ledger_rules
-from p2pfs.node.listeners import ListenerWatcher, options_with_host
-from p2pfs.node.mirror.worker import MirrorWorker
-from p2pfs.node.pins.dead_links import end_dead_links
-from p2pfs.node.recovery.lost_bindings import BindingWatcher
-from p2pfs.node.recovery.recovery_kit import kit_remark
-from p2pfs.node.services import Services
-from p2pfs.node.status.drain import DRAINING, await_drained
-from p2pfs.node.status.health_monitor import HealthMonitor
-from p2pfs.node.status.usage import CapacityRecorder, HistoryRecorder
-from p2pfs.repair.audit.audit import Audit
+from p2pfs.node.listener_watcher import ListenerWatcher, options_with_host
+from p2pfs.node.own_address import AddressFollower, address_towards, follows_address
+from p2pfs.node.subjects import Subjects
+from p2pfs.pins.resolve_ref import naming_ref
+from p2pfs.protocol.verbs import VERBS
 from p2pfs.repair.audit.audit_schedule import AuditWork
-from p2pfs.repair.disks.disk_manager import DiskManager, open_disks, use_disks
+from p2pfs.repair.disks.disk_manager import open_disks, use_disks
 from p2pfs.repair.disks.disk_monitor import BlockCounter, DiskMonitor, node_weight
 from p2pfs.repair.disks.pack_worker import PackWorker
-from p2pfs.repair.gc_roots import GcRoots
-from p2pfs.repair.scrub.parity_check import ParityCheck
-from p2pfs.repair.scrub.scrub import Scrub
+from p2pfs.transfers.tracking import CLIENT_VERBS
 from p2pfs.version import VERSION
 from p2pfs.worker import Worker, with_parts
 
 log = logging.getLogger(__name__)
 
-SEND_THREADS = 2
 DRAIN_STEP_S = 0.02
 TLS_THREADS = min(32, max(8, os.cpu_count() or 1))
 LEAVE_TIMEOUT_S = 4.0
@@ -104,10 +79,17 @@ LEAVE_TIMEOUT_S = 4.0
 class Node:
     """A running node. `start` returns once it is listening, and `wait` returns once it has stopped."""
 
-    def __init__(self, config: Config, is_key_replaced: Callable[[Config, str, str], bool] | None = None) -> None:
+    def __init__(
+        self, config: Config, is_key_replaced: Callable[[Config, str, str], bool] | None = None,
+        request_reload: Callable[[], str] = lambda: "no daemon runs this node",
+    ) -> None:
+        """`request_reload` does what SIGHUP does, and returns why the old configuration stays, or ""."""
         green.check_patched()
         self.config = config
-        self._is_key_replaced = is_key_replaced
+        self.provisioning = Provisioning(is_key_replaced)
+        self._request_reload = request_reload
+        self.reloading = green.Semaphore()
+        """Held while the configuration is read and applied."""
         self._data_dir = config.node.data_dir
         self._connections = green.Group("connections")
         self._stopped = green.Event()
@@ -126,13 +108,16 @@ class Node:
         self.identity = Identity(self._data_dir, self.config, self._invitations.context)
         self._invitations.load(self.identity.clusters)
         warn_if_id_unset(self.config, self.identity.id)
-        local, self._disks = open_disks(self.config, self.identity.id)
+        local, self._disks = open_disks(
+            self.config, self.identity.id, lambda shard: self.engine.disk_manager.needs.copies(shard),
+            lambda block: self.engine.audit.resync.heal(block),
+        )
         usage = local.usage()
         checkpoint = load_checkpoint(self._data_dir)  # before the catalog is written
         catalog = self._open_catalog(bool(usage.blocks or not usage.is_exact or self._disks.unavailable()))
         self._guard = RollbackGuard(self._disks)
         self._copier = MetadataCopier(
-            self._disks, self._guard, self._disk_replicas, lambda: self.services.raft_node.ledger.may_lack_rows,
+            self._disks, self._guard, self._disk_replicas, lambda: self.engine.raft_node.ledger.may_lack_rows,
             self._journals_behind,
         )
         local.run(self._guard.check_at_start, catalog, has_other_members(self._data_dir))
@@ -144,15 +129,17 @@ class Node:
         self._server = self._bind(tls_threads)
         me = Member(
             id=self.identity.id, name=self.config.node.name, addresses=(self.address,),
-            incarnation=int(started * 1000), zone=self.config.node.zone or default_zone(self.address),
+            incarnation=int(started * 1000), zone=self._zone(),
             capacity=node_weight(self.config, self._disks), version=VERSION,
         )
-        membership = Membership(me, self._timing(), random.Random(), self._revoked)
+        membership = Membership(me, self._timing(), random.Random(), self._revoked, since_boot_s)
         if catalog.get_meta(DRAINING) == "yes":
             membership.drain()
-        cluster = Cluster(membership, peers, self.config.repair.out_after, bool(self.config.cluster.seeds))
+        cluster = Cluster(
+            membership, peers, lambda: self.config.repair, bool(self.config.cluster.seeds), self._disks.readable_ids,
+            lambda: self.engine.audit.members_changed(),
+        )
         cluster.expected_size = self.config.cluster.bootstrap_expect
-        cluster.disk_losses.own_disks = self._disks.readable_ids
         if is_list_lost(self._data_dir) and catalog.get_meta_prefix(SYNCED_PREFIX):
             cluster.has_lost_members = True
             log.error(
@@ -162,9 +149,8 @@ class Node:
             )
         clock = ClusterClock(cluster, checkpoint, lambda it: local.run(save_checkpoint, self._data_dir, it))
         self._saver = MembershipSaver(self._data_dir, local, cluster, self._disks.sleep.allows_routine)
-        self.services = self._assemble(started, caller, local, catalog, cluster, clock)
-        self.services.replicated_catalog.end_dead_links = lambda records: end_dead_links(self.services, records)
-        raft_node = self.services.raft_node
+        self._assemble(started, local, catalog, cluster, clock)
+        raft_node = self.engine.raft_node
         local.run(self._guard.record_start, raft_node.run(own_position, catalog, raft_node.ledger))
         local.run(save_settings, self.config)
         self._scale_to_disks()
@@ -174,7 +160,7 @@ class Node:
         metrics.PINS.set(catalog.counts().live)
         metrics.TOMBSTONES.set(catalog.counts().removed)
         metrics.VERSION.labels(VERSION).set(1)
-        if remark := kit_remark(self.services):
+        if remark := self.subjects.kits.kit_remark():
             log.info("%s: %s; %s", self.config.node.name, remark, KIT_ADVICE)
         self._start_workers()
 
@@ -216,6 +202,8 @@ class Node:
         )
         if node.advertise:
             self.address = node.advertise
+        elif follows_address(self.config):
+            self.address = address_towards(self.config.cluster.seeds, self.address)
         self.control_path = str(self.config.control_path)
         server.listen_unix(self.control_path, node.control_mode, lambda: self.config.node.control_rights)
         return server
@@ -228,160 +216,96 @@ class Node:
         )
 
     def _assemble(
-        self, started: float, caller: Caller, local: LocalStore, catalog: Catalog, cluster: Cluster, clock: ClusterClock
-    ) -> Services:
-        config = self.config
-        own = BufferPool("own", config.node.buffers // 2)
-        paced = BufferPool("paced", config.node.buffers // 4)
+        self, started: float, local: LocalStore, catalog: Catalog, cluster: Cluster, clock: ClusterClock
+    ) -> None:
+        def config() -> Config:
+            return self.config
+
         tail = TailWriter(lambda: self._disks.is_used, lambda *changes: local.run(self._copier.append, *changes))
-        replicated_catalog = ReplicatedCatalog(catalog, cluster, self._data_dir / "catalog.jsonl", clock, tail)
-        anti_entropy = AntiEntropy(replicated_catalog, cluster, self._data_dir, config.repair.sync_interval)
-        rules = ledger_rules(self._max_backlog)
-        ledger = ReplicatedLedger(self._data_dir, cluster, config.repair.out_after, tail, rules)
-        ledger.checks.allows_routine = self._disks.sleep.allows_routine
-        notifier = Notifier(ledger.raft_node, ledger.proposer, self._max_backlog)
-        notifier.configure(local.run(prepare_senders, config))
-
-        def check_collectable() -> None:
-            local.run(self._guard.check_collectable)
-            ledger.check_collectable()
-
-        gc_roots = GcRoots(
-            replicated_catalog, ledger.raft_node, check_collectable, self._replicas, ledger.checks.check_complete,
-            ledger.catch_up,
+        gossip = Gossip(cluster, config().cluster.seeds, self._on_members_changed, self._fail, self._on_revoke)
+        self.engine = Engine(
+            config, local, self._disks, catalog, gossip, cluster, clock, tail, ledger_rules(self._max_backlog),
+            self._guard.check_collectable, lambda records: self.subjects.share_targets.end_dead_links(records),
+            lambda: self.subjects.disk_reports.hardware.notice_changes(),
         )
-        fetcher = Fetcher(local, cluster, own, self._replicas)
-        replicator = Replicator(
-            local, cluster, self._data_dir / TEMP, Uncommitted(lambda: ledger.raft_node.writes_since)
+        self._gateways = [GatewaySupervisor(config(), section) for section in ("gateway", "s3", "share", "website")]
+        self.gateways = Gateways(config, self.identity, cluster, *self._gateways)
+        self._certificates = CertificateWatcher(config, self.identity, self._gateways)
+        self._metadata_copy = MetadataCopyWorker(self._copier, self._disks, local, cluster)
+        self.subjects = Subjects(
+            self.engine, config, started, self.identity, self._invitations, self.gateways, self.provisioning,
+            self._metadata_copy, self._tls_threads, self._request_reload, self.reloading,
         )
-        stripes = StripeStore(local, self._disks, cluster, fetcher, self._data_dir, ledger.raft_node.format_upgraded)
-        cluster.membership.report_cuts(allows=self._disks.registry.has_packs)
-        stripes.loader.reads.find_pins = lambda root: replicated_catalog.run(catalog.find_cid, root)
-        audit = Audit(stripes, replicator, anti_entropy, gc_roots, lambda: self.config)
-        self._parity_check = ParityCheck(stripes, lambda: self.config.storage.scrub_period)
-        keyring = Keyring(cluster, local, lambda: self.config)
-        scrub_checks = replicated_catalog.check, ledger.scrub, keyring.check, self._parity_check.check_sample
-        disk_manager = DiskManager(local, self._disks, cluster, lambda: self.config, audit, stripes)
-        self._gateways = [GatewaySupervisor(config, section) for section in ("gateway", "s3", "share", "website")]
-        self._certificates = CertificateWatcher(lambda: self.config, self.identity, self._gateways)
-        gossip = Gossip(cluster, config.cluster.seeds, self._on_members_changed, self._fail, self._on_revoke)
-        metadata_copy = MetadataCopyWorker(self._copier, self._disks, local, cluster)
-        revoker = Revoker(
-            ledger, gossip, clock.confirmed_ms, metadata_copy.await_revocations, gateway_child.outdate_caches
-        )
-        reader = Reader(local, fetcher, own, paced)
-        return Services(
-            config=config,
-            caller=caller,
-            identity=self.identity,
-            started=started,
-            local=local,
-            own_buffers=own,
-            serve_buffers=BufferPool("serve", config.node.buffers // 4),
-            paced_buffers=paced,
-            spool=Spool(spool_limits(config), local.run),
-            send_threads=green.NativePool("send", SEND_THREADS),
-            tls_threads=self._tls_threads,
-            cluster=cluster,
-            gossip=gossip,
-            clock=clock,
-            replicated_catalog=replicated_catalog,
-            anti_entropy=anti_entropy,
-            ledger=ledger,
-            raft_node=ledger.raft_node,
-            raft_cluster=ledger.raft_cluster,
-            proposer=ledger.proposer,
-            objects=Objects(ledger.raft_node, ledger.proposer, clock.object_stamp_ms),
-            notifier=notifier,
-            revoker=revoker,
-            access_keys=AccessKeys(ledger, self.identity, self._revoked, clock.object_stamp_ms),
-            master_keys=MasterKeys(
-                keyring, RecoveryKeys(local, replicated_catalog, lambda: self.config), ledger, clock.object_stamp_ms,
-            ),
-            fetcher=fetcher,
-            replicator=replicator,
-            stripes=stripes,
-            gc_roots=gc_roots,
-            conversions=PendingRecords(
-                replicated_catalog, ledger.raft_node, ledger.proposer, cluster.id, self._replicas
-            ),
-            uploads=Uploads(
-                cluster, replicator, stripes, reader, own, lambda: self.config, disk_manager.reports.quorum,
-                lambda: ledger.proposer.undecided_at,
-            ),
-            reader=reader,
-            small_reader=SmallReader(local, fetcher, own, self._replicas),
-            audit=audit,
-            disk_manager=disk_manager,
-            disk_reports=disk_manager.reports,
-            scrub=Scrub(local, self._data_dir, lambda: self.config, scrub_checks, self._disks.sleep),
-            traffic=TrafficLog(),
-            metadata_copy=metadata_copy,
-            invitations=self._invitations,
-            http_gateway=self._gateways[0],
-            s3_gateway=self._gateways[1],
-            share_gateway=self._gateways[2],
-            is_key_replaced=self._is_key_replaced,
-        )
+        self.subjects.notifier.configure(local.run(prepare_senders, config()))
 
     def _scale_to_disks(self) -> None:
-        services = self.services
-        services.local.disks = busy_disks(self.config)
-        scale_pools(services.local.disks, services.own_buffers, services.serve_buffers, services.paced_buffers)
-
-    def _replicas(self) -> int:
-        return self.config.cluster.replicas
+        engine = self.engine
+        engine.local.disks = busy_disks(self.config)
+        scale_pools(engine.local.disks, *engine.buffer_pools)
 
     def _max_backlog(self) -> int:
         return self.config.s3.webhook_backlog
 
     def _disk_replicas(self) -> int:
-        return parity_replicas(self.config.cluster.parity) or self._replicas()
+        return parity_replicas(self.config.cluster.parity) or self.config.cluster.replicas
 
     def _journals_behind(self) -> list[str]:
-        raft_node, catalog = self.services.raft_node, self.services.replicated_catalog.catalog
+        raft_node, catalog = self.engine.raft_node, self.engine.catalog.catalog
         has_ledger = bool(raft_node.applied.voters)
         return [CATALOG] * catalog.is_journal_behind + [LEDGER] * (has_ledger and not raft_node.ledger.journal.is_open)
 
     def _stop_order(self) -> list[Worker | Callable[[], object]]:
         """Return the workers, and the calls that close the other components, in the order in which they stop."""
-        services = self.services
-        local, cluster, clock = services.local, services.cluster, services.clock
+        engine, subjects = self.engine, self.subjects
+        local, cluster, clock = engine.local, engine.cluster, engine.clock
         return [
-            AlertWorker(services), HealthMonitor(services), self._certificates, *self._gateways,
+            subjects.alerts, subjects.monitor, self._certificates, *self._gateways,
             ListenerWatcher(self._server, local, lambda: self.config),
+            *([AddressFollower(cluster, lambda: self.config)] if follows_address(self.config) else []),
             self._server.close, local.store.stop_recount, self._connections.close,
-            MirrorWorker(services), ConversionWorker(services), BindingWatcher(services), CapacityRecorder(services),
-            HistoryRecorder(services), services.audit, services.scrub, services.traffic,
-            DiskMonitor(local, cluster.membership, lambda: self.config, self._fail, self._disks),
-            MasterKeyWorker(services.master_keys, clock.confirmed_ms),
-            self._parity_check, PackWorker(local, self._disks, services.audit, services.caller.name),
-            services.disk_manager,
-            services.stripes.close,
+            subjects.mirror_worker, subjects.conversion_worker, subjects.binding_watcher, subjects.capacity,
+            subjects.events, engine.audit, subjects.scrub, subjects.traffic,
+            DiskMonitor(local, cluster, lambda: self.config, self._fail, self._disks),
+            MasterKeyWorker(subjects.master_keys, clock.confirmed_ms),
+            subjects.parity_check, PackWorker(local, self._disks, engine.audit, cluster.name),
+            subjects.disk_reports, engine.disk_manager,
+            engine.stripes.close,
             ReverseDialer(
-                lambda: cluster.reverse_clients, lambda it: cluster.peers.get(it).dial(), self._server.serve_dialled
+                lambda: cluster.reverse_clients, lambda it: cluster.peers.get(it).dial(), self._server.serve_dialled,
+                cluster.changes,
             ),
-            services.gossip, self._saver, services.anti_entropy,
+            engine.gossip, self._saver, engine.anti_entropy,
             LifecycleWorker(
-                services.raft_node, services.proposer, lambda: self.config.storage.gc_grace, clock.confirmed_ms,
-                self._max_backlog, lambda: services.audit.passes.collected_ms,
+                engine.raft_node, engine.proposer, lambda: self.config.storage.gc_grace, clock.confirmed_ms,
+                self._max_backlog, lambda: engine.audit.passes.collected_ms,
             ),
-            services.notifier, services.ledger, services.replicated_catalog, clock,
-            services.reader.close, services.fetcher.close, cluster.peers.close,
-            BlockCounter(local, cluster, services.audit, self._disks.sleep),
-            services.raft_node.tail.close, services.metadata_copy,
-            lambda: local.run(local.store.close), local.close, self._tls_pool.close, services.send_threads.close,
+            subjects.notifier, engine.ledger, engine.catalog, clock,
+            engine.reader.close, engine.fetcher.close, cluster.peers.close,
+            BlockCounter(local, cluster, engine.audit, self._disks.sleep),
+            engine.raft_node.tail.close, self._metadata_copy,
+            lambda: local.run(local.store.close), local.close, self._tls_pool.close, subjects.send_threads.close,
             self._lock.close,
         ]
 
     def _start_workers(self) -> None:
         self._components = self._stop_order()
         workers = [it for it in reversed(self._components) if isinstance(it, Worker)]
-        self.services.workers = list(with_parts(workers))
-        # No start yields until the gateways', so neither a request nor a loop runs before all callbacks are set.
-        self._server.start(verb_table.bind(self.services))
+        self.subjects.workers += with_parts(workers)
+        # No start yields until the gateways', so neither a request nor a loop runs before all workers have their state.
+        self._server.start(self._handlers())
         for worker in workers:
             worker.start()
+
+    def _handlers(self) -> dict[str, Handler]:
+        cluster = self.engine.cluster
+        handlers = handlers_of(*self.engine.handlers, *self.subjects.handlers)
+        handlers |= {name: self.subjects.transfers.track(handlers[name]) for name in CLIENT_VERBS}
+        handlers |= {name: naming_ref(it) for name, it in handlers.items() if "ref" in dict(VERBS[name].args[:1])}
+        return refusing_older(handlers, cluster.peers.releases, cluster.membership.get)
+
+    def _zone(self) -> str:
+        node = self.config.node
+        return PART_TIME_ZONE if node.always_on == "no" else node.zone or default_zone(self.address)
 
     # --- while it runs -------------------------------------------------------------------------------
 
@@ -393,10 +317,10 @@ class Node:
             self._saver.save_members()
         for change in changes:
             if change.new == "alive" and change.old != "alive":
-                self.services.anti_entropy.sync_soon(change.member.id)
+                self.engine.anti_entropy.sync_soon(change.member.id)
 
     def _update_server_members(self) -> None:
-        members = self.services.cluster.members()
+        members = self.engine.cluster.members()
         self._server.set_members({it.id: it.addresses for it in members if it.id != self.identity.id})
 
     def _on_revoke(self) -> None:
@@ -413,38 +337,39 @@ class Node:
         """Apply the settings that can change at runtime. Raises P2pfsError, in which case nothing has changed."""
         clusters, role = self.identity.clusters, self.config.node.control_rights
         replicas = self.config.cluster.replicas
-        senders = self.services.local.run(prepare_senders, config)
-        self.services.local.run(self.identity.prepare, config)()
+        senders = self.engine.local.run(prepare_senders, config)
+        self.engine.local.run(self.identity.prepare, config)()
         if set(clusters) - set(self.identity.clusters):
             # Connections that were authenticated with a removed secret must reconnect, in both directions.
-            self.services.cluster.peers.retire()
+            self.engine.cluster.peers.retire()
             log.info(
                 "a secret is not accepted any more: closing %d connections that use it", self._server.close_disallowed()
             )
-        self.services.local.run(self._invitations.load, self.identity.clusters)
-        self.config = self.services.config = config
+        self.engine.local.run(self._invitations.load, self.identity.clusters)
+        self.config = config
         if config.node.control_rights != role:
             log.info(
                 "the role of other users of the control socket changed: closing %d connections",
                 self._server.close_disallowed(),
             )
-        self.services.cluster.out_after_s = config.repair.out_after
-        self.services.cluster.expected_size = config.cluster.bootstrap_expect
-        self.services.notifier.configure(senders)
-        self.services.gossip.set_seeds(config.cluster.seeds)
-        self.services.cluster.changed()
-        self.services.replicated_catalog.catalog.max_records = config.storage.max_pins
-        self.services.local.store.set_limits(config.storage.max_size or None, config.storage.reserve_free)
-        self.services.spool.limits = spool_limits(config)
-        use_disks(self.services.local, self._disks, config)
+        self.engine.cluster.expected_size = config.cluster.bootstrap_expect
+        self.subjects.notifier.configure(senders)
+        self.engine.gossip.set_seeds(config.cluster.seeds)
+        self.engine.cluster.changed()
+        self.engine.catalog.catalog.max_records = config.storage.max_pins
+        self.engine.local.store.set_limits(config.storage.max_size or None, config.storage.reserve_free)
+        self.subjects.spool.limits = spool_limits(config)
+        use_disks(self.engine.local, self._disks, config)
         if self._disks.is_used:
-            self.services.raft_node.format_upgraded()
-        if not self.services.cluster.has_disk_fault:
-            self.services.local.run(save_settings, config)
+            self.engine.raft_node.format_upgraded()
+        if not self.engine.cluster.has_disk_fault:
+            self.engine.local.run(save_settings, config)
         self._scale_to_disks()
-        self.services.audit.passes.space_freed()
+        self.engine.audit.passes.space_freed()
+        self.engine.audit.backlog.changes.notify()  # it waits for the old `audit_interval`
+        self.subjects.parity_check.period_changed.notify()
         if config.cluster.replicas != replicas:
-            self.services.audit.backlog.add(AuditWork.WALK)  # to find the pins with fewer replicas than the setting
+            self.engine.audit.backlog.add(AuditWork.WALK)  # to find the pins with fewer replicas than the setting
         self._certificates.refresh()
         for gateway in self._gateways:
             gateway.reload(config)
@@ -467,7 +392,7 @@ class Node:
             gateway.drain()
         while any(gateway.is_busy() for gateway in self._gateways) and time.monotonic() < deadline:
             green.sleep(DRAIN_STEP_S)
-        if self.services.cluster.is_draining:
+        if self.engine.cluster.is_draining:
             self._leave(deadline)  # now: a member that is only reachable by reverse connections needs the listener
         self._server.drain(max(0.0, deadline - time.monotonic()))
         # A disk that is not closed cleanly delays garbage collection, and for ever if that happens every night.
@@ -477,10 +402,10 @@ class Node:
 
     def _leave(self, deadline: float) -> None:
         """Leave the cluster permanently if this node is drained, so that the operator need not `forget` it."""
-        while self.services.transfers and time.monotonic() < deadline:
+        while self.subjects.transfers.running and time.monotonic() < deadline:
             green.sleep(DRAIN_STEP_S)
-        if await_drained(self.services, LEAVE_TIMEOUT_S):
-            self.services.gossip.leave()
+        if self.subjects.drain.await_drained(LEAVE_TIMEOUT_S):
+            self.engine.gossip.leave()
         else:
             log.warning("this node is not drained yet, so it stays a member; start it again to finish the drain")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 from p2pfs import errors
@@ -63,12 +63,6 @@ def _decode_cid(word: str) -> CID:
         raise errors.ProtocolError(str(error)) from None
 
 
-def _decode_mode(word: str) -> str:
-    if word not in ("check", "renew", "verify", "count", "index", "cuts"):
-        raise errors.ProtocolError(f"{word[:40]!r} is not check, renew, verify, count, index or cuts")
-    return word
-
-
 class ArgType(NamedTuple):
     """An argument type and its wire encoding."""
 
@@ -77,9 +71,24 @@ class ArgType(NamedTuple):
     decode: Callable[[str], Any]
 
 
+def one_of(*words: str) -> ArgType:
+    """Return the type of an argument that is one of these words."""
+    def decode(word: str) -> str:
+        if word not in words:
+            raise errors.ProtocolError(f"{word[:40]!r} is not {', '.join(words[:-1])} or {words[-1]}")
+        return word
+
+    return ArgType("|".join(words), str, decode)
+
+
 INT = ArgType("number", str, _decode_int)
 OPTIONAL_INT = ArgType("number or -", lambda value: "-" if value is None else str(value), _decode_optional_int)
 TEXT = ArgType("text", encode_text, decode_text)
 NAME = ArgType("name", encode_text, decode_bytes)
 CID_WORD = ArgType("CID", str, _decode_cid)
-MODE = ArgType("check|renew|count", str, _decode_mode)
+MODE = one_of("check", "renew", "verify", "count", "index", "cuts")
+
+Word = Annotated[str, TEXT]
+NumberWord = Annotated[int, INT]
+CidWord = Annotated[CID, CID_WORD]
+"""A field of one of these types is a word of the request's line."""

@@ -1,4 +1,4 @@
-"""Encodes batches of small objects (WRITE, OBJECTS). Each item, a `BatchItem`, is a JSON value with optional bytes.
+"""Encodes batches of small objects. Each item, a `BatchItem`, is a JSON value with optional bytes.
 
     parcels = JSON list of [value, length, or null without bytes] LF all the bytes
 """

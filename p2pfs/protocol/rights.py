@@ -6,11 +6,13 @@ from __future__ import annotations
 import enum
 import functools
 import operator
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
+
+from p2pfs import errors
 
 
 class Right(enum.Flag):
-    """A right or a set of rights. `protocol/verbs.py` lists those that each verb requires."""
+    """A right or a set of rights. Each verb names those that it requires."""
 
     READ = enum.auto()
     """Read all stored data and the cluster's status."""
@@ -28,6 +30,7 @@ class Right(enum.Flag):
     """Copy rows, pins and blocks as they are stored. It is apart from READ, which also decrypts and makes tokens."""
 
 
+READ, STORE, ADMINISTER, MEMBER, LOCAL = Right.READ, Right.STORE, Right.ADMINISTER, Right.MEMBER, Right.LOCAL
 ROLES: dict[str, Right] = {
     "read": Right.READ,
     "store": Right.READ | Right.STORE,
@@ -37,7 +40,7 @@ ROLES: dict[str, Right] = {
 CERTIFICATE_ROLES = ROLES | {"mirror": Right.MIRROR}
 BACKUP, RESTIC = WRITE_ONCE_ROLES = "backup", "restic"
 KEY_ROLES = {"read": ROLES["read"]} | dict.fromkeys(WRITE_ONCE_ROLES, ROLES["store"]) | ROLES
-"""The roles of S3 access keys. `gateway/s3/auth/key_limits.py` keeps WRITE_ONCE_ROLES from deleting and overwriting."""
+"""The roles of S3 access keys. `gateway/s3/authorization.py` keeps WRITE_ONCE_ROLES from deleting and overwriting."""
 MEMBER_RIGHTS = ROLES["admin"] | Right.MEMBER
 """A member has access to every block and pin, so restricting its requests would protect nothing."""
 GUEST_RIGHTS = Right.JOIN
@@ -92,3 +95,10 @@ def denial_reason(required: Right, granted: Right) -> str | None:
     needed = next(word for right, word in _RIGHT_NAMES.items() if right in missing)
     allowed = " and ".join(word for right, word in _RIGHT_NAMES.items() if right in granted)
     return f"needs the right to {needed}; you may {allowed or 'do nothing'}" + (" only" if allowed else "")
+
+
+def check_role(role: object, roles: Collection[str] = ROLES) -> str:
+    """Return one of these roles. Raises UsageError."""
+    if not isinstance(role, str) or role not in roles:
+        raise errors.UsageError(f"{str(role)[:40]!r} is not a role; choose from: {', '.join(roles)}")
+    return role

@@ -1,6 +1,6 @@
-"""Encodes and parses the request, record and reply lines of the wire protocol. Verbs are in `protocol/verbs.py`.
+"""Encodes and parses the lines and messages of the wire protocol.
 
-This module does no I/O. Bodies bypass it and go directly from socket to buffer (`net/framed_socket.py`).
+This module does no I/O. Blocks bypass it and go directly from socket to buffer (`net/framed_socket.py`).
 docs/internals/PROTOCOL.md is normative.
 
     request   VERB word... [length] CRLF [length bytes]
@@ -13,19 +13,22 @@ from __future__ import annotations
 
 import json
 import math
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeVar, cast
 from urllib.parse import quote, unquote_to_bytes
 
 from p2pfs import errors
 from p2pfs.formats import source_notes
-from p2pfs.formats.json_records import decode
-from p2pfs.protocol.arguments import BAD_ESCAPE, INT, NAME, OPTIONAL_INT, TEXT, ArgType
-from p2pfs.protocol.verbs import ADMINISTER, LOCAL, STORE, table
+from p2pfs.formats.json_records import decode, encode
+from p2pfs.protocol.arguments import BAD_ESCAPE, CID_WORD, INT, NAME, OPTIONAL_INT, TEXT, ArgType
+from p2pfs.protocol.rights import ADMINISTER, LOCAL, MEMBER, READ, STORE, Right
+from p2pfs.protocol.verbs import BODY, FORMER_NAMES, NOTHING, AnyVerb
 from p2pfs.protocol.verbs import MAX_BLOCK as MAX_BLOCK
 from p2pfs.protocol.verbs import MAX_MESSAGE as MAX_MESSAGE
 from p2pfs.protocol.verbs import MAX_PART as MAX_PART
 from p2pfs.protocol.verbs import MAX_RUN as MAX_RUN
 from p2pfs.protocol.verbs import MAX_SMALL as MAX_SMALL
+from p2pfs.protocol.verbs import RECORDS as RECORDS
 from p2pfs.protocol.verbs import VERBS as VERBS
 from p2pfs.protocol.verbs import Verb as Verb
 
@@ -43,42 +46,50 @@ def _decode_seconds(word: str) -> int:
 
 
 SECONDS = ArgType("number, below 0 before 1970", str, _decode_seconds)
-RECORDS: dict[str, Verb] = table(
-    Verb("FILE", (("name", NAME),), STORE, "a file follows: PARTs, then END"),
-    Verb("SMALL", (("name", NAME),), STORE, "a small file; the body is all of it", MAX_SMALL),
-    Verb("FD", (("name", NAME),), STORE | LOCAL, "a file: the passed descriptor", takes_descriptor=True),
-    Verb("SOCKET", (("size", INT), ("checksums", TEXT)), STORE | LOCAL,
-         "a file: the body, and then bytes from the passed connection", MAX_PART, takes_descriptor=True),
-    Verb("DIR", (("name", NAME),), STORE, "a directory follows: its entries, then END"),
-    Verb("LINK", (("name", NAME),), STORE, "a symbolic link; the body is its target", 4096),
-    Verb("PART", (), STORE, "the next bytes", MAX_PART),
-    Verb("END", (), STORE, "what was begun last ends here"),
-    Verb("META", (("mode", OPTIONAL_INT), ("seconds", SECONDS), ("nanoseconds", INT)), STORE,
-         "the mode (- for a symbolic link) and mtime of the next entry"),
-    Verb("DROP", (), STORE, "replaces a file's END: discard the file, which may be sent again"),
-    Verb("LIVE", (), STORE, "before all others: files whose descriptors come may be written to, or not be readable"),
-    Verb("NOTES", (("skipped", INT),), STORE, "after the root, if the options say so: the notes of the version",
-         source_notes.MAX_BYTES),
-    Verb("COMMIT", (), ADMINISTER | LOCAL, "after the content of an UPLOAD: a transaction that names it", MAX_MESSAGE),
-)
-"""The records inside a STORE, IMPORT or UPLOAD request. Their rights are checked in the same place as the request's."""
+
+
+def _record(
+    name: str, args: tuple[tuple[str, ArgType], ...], needs: Right, max_body: int | None = None,
+    takes_descriptor: bool = False,
+) -> None:
+    Verb(name, bytes, NOTHING, needs, max_body, takes_descriptor=takes_descriptor, table=RECORDS).args = args
+
+
+_record("FILE", (("name", NAME),), STORE)
+_record("SMALL", (("name", NAME),), STORE, MAX_SMALL)
+_record("FD", (("name", NAME),), STORE | LOCAL, takes_descriptor=True)
+_record("SOCKET", (("size", INT), ("checksums", TEXT)), STORE | LOCAL, MAX_PART, takes_descriptor=True)
+_record("DIR", (("name", NAME),), STORE)
+_record("LINK", (("name", NAME),), STORE, 4096)
+_record("PART", (), STORE, MAX_PART)
+_record("END", (), STORE)
+_record("META", (("mode", OPTIONAL_INT), ("seconds", SECONDS), ("nanoseconds", INT)), STORE)
+_record("DROP", (), STORE)
+_record("LIVE", (), STORE)
+_record("NOTES", (("skipped", INT),), STORE, source_notes.MAX_BYTES)
+_record("SAME", (("name", NAME), ("cid", CID_WORD)), STORE | READ)
+_record("ENTRIES", (("cid", CID_WORD),), STORE | READ, MAX_MESSAGE)
+_record("COPY", (("cid", CID_WORD), ("offset", INT), ("length", INT)), STORE | READ)
+_record("DEFLATED", (), STORE, MAX_PART)
+_record("EXPECT", (("cid", CID_WORD), ("size", INT)), STORE)
+_record("COMMIT", (), ADMINISTER | LOCAL, MAX_MESSAGE)
 
 
 class Line(NamedTuple):
     """A parsed request or record line."""
 
-    verb: Verb
+    verb: AnyVerb
     args: tuple[Any, ...]
     length: int
     """Size of the body that follows; 0 if the verb has none."""
 
 
-def format_line(verb: Verb, *args: Any, length: int | None = None) -> bytes:
+def format_line(verb: AnyVerb, *args: Any, length: int | None = None, is_former: bool = False) -> bytes:
     """Encode a request or record line, including CRLF.
 
     Raises UsageError if it would exceed MAX_LINE because a name or REF is too long.
     """
-    words = [verb.name]
+    words = [verb.former_name if is_former else verb.name]
     words += [kind.encode(value) for (_, kind), value in zip(verb.args, args, strict=True)]
     if verb.max_body is not None:
         words.append(str(length or 0))
@@ -103,9 +114,9 @@ def parse_record(line: bytes) -> Line:
     return _parse_line(line, RECORDS)
 
 
-def _parse_line(line: bytes, table: dict[str, Verb]) -> Line:
+def _parse_line(line: bytes, table: dict[str, AnyVerb]) -> Line:
     name, *words = _split(line)
-    verb = table.get(name)
+    verb = table.get(name) or (FORMER_NAMES.get(name) if table is VERBS else None)
     if verb is None:
         raise errors.UnknownVerb(f"{name[:40]!r} is not one of {' '.join(table)}")
     expected = len(verb.args) + (verb.max_body is not None)
@@ -185,25 +196,79 @@ R = TypeVar("R")
 J = TypeVar("J", dict[str, Any], list[Any])
 
 
+def encode_request(verb: Verb[R, Any], request: R) -> tuple[tuple[Any, ...], bytes | None]:
+    """Return the words and the body of a request. Fields that have their default are left out of JSON."""
+    if verb.action and verb.max_body is None:
+        return (verb.action,), None
+    if verb.action:
+        return (), dump_json({"do": verb.action} | (encode(request, is_sparse=True) or {}))
+    words = tuple(getattr(request, name) for name, _ in verb.args)
+    if verb.body_type is NOTHING:
+        return words, None
+    return words, encode_body(getattr(request, BODY) if words else request, is_sparse=True)
+
+
+def decode_request(verb: Verb[R, Any], words: tuple[Any, ...], body: bytes) -> R:
+    """Reverse `encode_request`. An unknown field is a user's mistake, but another node may just be newer."""
+    is_from_node = verb.needs & (MEMBER | Right.MIRROR)
+    message = (decode_body if is_from_node else decode_options)(verb.body_type, body)
+    if verb.action or not words:
+        return cast(R, message)
+    make: Callable[..., R] = verb.request
+    return make(*words) if message is None else make(*words, message)
+
+
+def split_action(line: Line, body: bytes) -> tuple[object, bytes]:
+    """Return the action that a request names, and its body without that."""
+    if line.args:
+        return line.args[0], body
+    fields = parse_json(body, dict)
+    return fields.pop("do", None), dump_json(fields)
+
+
+def encode_body(message: object, is_sparse: bool = False) -> bytes:
+    """Encode any message (see `Verb`)."""
+    if message is None or isinstance(message, bytes):
+        return message or b""
+    if hasattr(message, "to_body"):
+        return cast(bytes, message.to_body())
+    return dump_json(encode(message, is_sparse=is_sparse))
+
+
+def decode_body(shape: type[R], body: bytes) -> R:
+    """Parse a message, ignoring unknown fields. Raises ProtocolError."""
+    if shape in (NOTHING, bytes):
+        return cast(R, body if shape is bytes else None)
+    if hasattr(shape, "from_body"):
+        return cast(R, shape.from_body(body))  # type: ignore[attr-defined]
+    return decode(shape, _parse(body))
+
+
+def decode_rows(shape: type[R], part: bytes) -> list[R]:
+    """Parse the rows in a part, each of which ends a line. A part that reports progress has none."""
+    return [decode_body(shape, line) for line in part.split(b"\n")[:-1]]
+
+
+def decode_options(shape: type[R], body: bytes) -> R:
+    """Like `decode_body`, for a user's request: an unknown or invalid field raises UsageError, and null is absent."""
+    if not hasattr(shape, "_fields") or hasattr(shape, "from_body") or hasattr(shape, "from_wire"):
+        return decode_body(shape, body)
+    given = {name: value for name, value in parse_json(body, dict).items() if value is not None}
+    return decode(shape, given, strict=True, error=errors.UsageError)
+
+
 def parse_json(body: bytes, shape: type[J]) -> J:
     """Parse a body as UTF-8 JSON whose top-level type is `shape`. Raises ProtocolError otherwise."""
-    try:
-        value = _DECODER.decode(body.decode("utf-8"))
-    except (ValueError, RecursionError) as error:
-        raise errors.ProtocolError(f"a body is not JSON: {str(error)[:80]}") from None
-    if not isinstance(value, shape):
+    if not isinstance(value := _parse(body), shape):
         raise errors.ProtocolError(f"a body is JSON, but not a {shape.__name__}")
     return value
 
 
-def decode_body(shape: type[R], body: bytes) -> R:
-    """Parse a body as a record, ignoring unknown fields (`formats/json_records.py`). Raises ProtocolError."""
-    return decode(shape, parse_json(body, dict))
-
-
-def decode_options(shape: type[R], body: bytes) -> R:
-    """Like `decode_body`, for the options of a user's request: an unknown or invalid one raises UsageError."""
-    return decode(shape, parse_json(body, dict), strict=True, error=errors.UsageError)
+def _parse(body: bytes) -> object:
+    try:
+        return _DECODER.decode(body.decode("utf-8"))
+    except (ValueError, RecursionError) as error:
+        raise errors.ProtocolError(f"a body is not JSON: {str(error)[:80]}") from None
 
 
 def _reject_constant(name: str) -> None:

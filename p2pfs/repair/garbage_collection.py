@@ -1,7 +1,7 @@
 """Garbage collection: finds the blocks that no pin references, and checks that this node knows of all pins.
 
 A block is deleted if it was not written or renewed for `gc_grace`, no running write may rely on it, a walk of all pins
-did not reach it, and it is still not live after a catalog sync with every member (docs/internals/REMOVAL.md).
+did not reach it, and it is still not live after a catalog sync with the members (docs/internals/REMOVAL.md).
 """
 
 from __future__ import annotations
@@ -13,17 +13,19 @@ from p2pfs import errors
 from p2pfs.catalog.anti_entropy import AntiEntropy
 from p2pfs.catalog.catalog import INCOMPLETE_KEY
 from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.cluster.features import Feature, lacking
 from p2pfs.cluster.peer_client import PeerClient
+from p2pfs.cluster.swim.member import Member
 from p2pfs.disks import age_clock
 from p2pfs.disks.blocks.store_interface import BlockStore
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.formats.ipld.multihash import shard_of
-from p2pfs.protocol import wire
 from p2pfs.repair import trash
 from p2pfs.repair.audit.compare_shard import LiveBlocks
-from p2pfs.repair.removal import may_collect
+from p2pfs.repair.removal_rule import may_collect
 from p2pfs.repair.remover import Garbage
 from p2pfs.repair.resync_queue import ZERO_AMOUNT
+from p2pfs.repair.verbs import REPAIR_STATE
 
 log = logging.getLogger(__name__)
 
@@ -121,7 +123,7 @@ class GarbageCollector:
         cluster = self._cluster
         if cluster.is_undiscovered:
             return "no seed has been reached yet: the seeds may have pins that this node does not"
-        if dead := cluster.dead_members():
+        if dead := self._awaited_members():
             names = ", ".join(member.name for member in dead)
             return f"{names}: dead, and may have pins that this node does not; bring it back, or `p2pfs-cli forget` it"
         if unconfirmed := cluster.membership.unconfirmed():
@@ -138,11 +140,29 @@ class GarbageCollector:
             return CATALOG_RESET_REASON
         return self._clock_error
 
+    def _awaited_members(self) -> list[Member]:
+        """Return the dead members that may hide a pin which needs this node's copies (`pins/inform_holders.py`)."""
+        cluster, essential = self._cluster, self._cluster.essential_members()
+        if lacking(Feature.INFORMED_HOLDERS, cluster.members()):
+            return cluster.dead_members()
+        dead = [it for it in essential if it.state == "dead"]
+        if 2 * len(dead) >= len(essential):
+            return dead
+        # Two part-time members may never be on at the same time.
+        to_meet = dead if cluster.is_optional(cluster.membership.me) else cluster.dead_members()
+        return [it for it in to_meet if not self._anti_entropy.has_met(it.id)]
+
     def sync_with_all(self) -> str:
-        """Sync catalogs and check clocks with every member. Returns why collection is blocked, or an empty string."""
-        if failures := self._anti_entropy.sync_all(self._cutoff_ms):
-            reasons = ", ".join(f"{name} ({reason})" for name, reason in failures.items())
-            return f"the catalog could not be compared with {reasons}"
+        """Sync catalogs and check clocks with the members. Returns why collection is blocked, or an empty string.
+
+        Dead members are left out, so ask `blocker` before and after it.
+        """
+        cluster = self._cluster
+        dead = {it.id for it in cluster.dead_members()}
+        failures = self._anti_entropy.sync_all(self._cutoff_ms)
+        dead = {id for id in dead & failures.keys() if cluster.is_dead(id)}
+        if reasons := [f"{cluster.name_of(id)} ({reason})" for id, reason in failures.items() if id not in dead]:
+            return f"the catalog could not be compared with {', '.join(reasons)}"
         for peer in self._cluster.live_peers():
             if abs(peer.clock_ahead_s) > MAX_CLOCK_SKEW_S:
                 return f"the clock of {peer.member.name} is {peer.clock_ahead_s:+.0f} s off ours; set up NTP"
@@ -154,9 +174,13 @@ class GarbageCollector:
             self._replicated_catalog.run(self._replicated_catalog.catalog.erase_failed_write)
         except errors.NoSpace as error:
             return f"the catalog may have a pin whose write has failed; check its disk: {error}"
-        if self._is_catalog_incomplete():
-            if not any(_has_complete_catalog(peer) for peer in self._cluster.live_peers()):
-                return CATALOG_RESET_REASON
+        # Without the dead ones, only a member that is always on is sure to have every pin.
+        vouching = {it.id for it in (cluster.essential_members() if dead else cluster.members())}
+        peers = (it for it in cluster.live_peers() if it.member.id in vouching)
+        is_incomplete = self._is_catalog_incomplete()
+        if (is_incomplete or cluster.id not in vouching) and not any(map(_has_complete_catalog, peers)):
+            return CATALOG_RESET_REASON
+        if is_incomplete:
             self._replicated_catalog.run(self._replicated_catalog.catalog.set_meta, INCOMPLETE_KEY, "no")
         return ""
 
@@ -167,11 +191,10 @@ class GarbageCollector:
 def _has_complete_catalog(peer: PeerClient) -> bool:
     """Return whether the peer's catalog is complete, rather than restarted empty. If so, a sync completes ours."""
     try:
-        response = wire.parse_json(peer.call("probe", lambda it: it.request("HEALTH")), dict)
+        return not peer.call("probe", lambda it: it.call(REPAIR_STATE, None)).lacks_records
     except errors.P2pfsError as error:
         log.info("%s does not report whether its catalog is complete: %s", peer.member.name, error)
         return False
-    return response.get("lacks_records") is False
 
 
 def _garbage_in(store: BlockStore, live_set: LiveBlocks, shard: int) -> Garbage:

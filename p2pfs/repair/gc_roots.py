@@ -21,7 +21,7 @@ from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.redundancy import Coding, Redundancy, is_map_cid
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import MAX_SEQ, Row
-from p2pfs.ledger.storage.reader import DroppedContent
+from p2pfs.ledger.storage.reader import DroppedContent, WriteResult
 
 ORIGIN = "ledger"
 
@@ -36,7 +36,7 @@ class RootsPage(NamedTuple):
     """The sequence number of the last change."""
 
 
-class Basis(NamedTuple):
+class RootSources(NamedTuple):
     """Where the roots are read from. When it changes, roots may appear, vanish or differ without any notice."""
 
     catalog: Path | None
@@ -87,17 +87,9 @@ class GcRoots:
         self._raft_node = raft_node
         self._replicas = replicas
 
-    def on_change(self, callback: Callable[[list[Pin]], None]) -> None:
-        """Register a callback for added and removed roots. It is called on the hub and must not block."""
-        catalog = self.replicated_catalog
-        catalog.on_change = callback
-        # Only a walk lowers what the live set asks for, so a replaced record counts as removed.
-        catalog.on_replaced = lambda pins: callback([
-            pin._replace(removed=True, expires=None, stamp=stamp_of(catalog.now_ms())) for pin in pins
-        ])
-        self._raft_node.on_change = lambda changed: callback([
-            *rows_as_pins(changed.rows, self._replicas()), *map(dropped_pin, changed.dropped),
-        ])
+    def changed_by(self, result: WriteResult) -> list[Pin]:
+        """Return the roots that a write to the ledger has added and removed. This does not block."""
+        return [*rows_as_pins(result.rows, self._replicas()), *map(dropped_pin, result.dropped)]
 
     @property
     def count(self) -> int:
@@ -130,13 +122,13 @@ class GcRoots:
 
     @property
     def complete_up_to(self) -> int:
-        """Up to this change, the rows from `ledger_pages` can only shrink, as long as `basis` stays the same."""
+        """Up to this change, the rows from `ledger_pages` can only shrink, as long as `sources` stay the same."""
         return self._raft_node.complete_up_to
 
     @property
-    def basis(self) -> Basis:
-        """The current basis. Native threads may read it."""
-        return Basis(self.replicated_catalog.catalog.quarantined, self._raft_node.generation, self._replicas())
+    def sources(self) -> RootSources:
+        """Where the roots are read from now. Native threads may read it."""
+        return RootSources(self.replicated_catalog.catalog.quarantined, self._raft_node.generation, self._replicas())
 
     @property
     def position(self) -> Position | None:

@@ -12,7 +12,6 @@ import logging
 import math
 import time
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.catalog.anti_entropy import AntiEntropy
@@ -24,11 +23,11 @@ from p2pfs.content.block_leases import lease_s
 from p2pfs.content.replicate import Replicator
 from p2pfs.content.stripes.expired_maps import ExpiredMaps
 from p2pfs.disks import age_clock
-from p2pfs.protocol import wire
 from p2pfs.repair.audit.audit_schedule import RETRY_S
-from p2pfs.repair.audit.backlog import Backlog
+from p2pfs.repair.audit.pending_changes import Backlog
 from p2pfs.repair.gc_roots import GcRoots
 from p2pfs.repair.mark.live_set import LiveSet
+from p2pfs.repair.verbs import REPAIR_STATE, RepairState
 from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
@@ -67,8 +66,9 @@ class Horizon(Worker):
         """The names of the members whose pins the live set may lack although it `covers_placement`."""
         self.waits_for = ""
         """What kept the last attempt from covering the placement."""
-        self._wanted = green.Event()
-        self._add_loop("worker", self._step)
+        self._is_wanted = False
+        self._requested = green.Signal()
+        self._add_loop("worker", self._step, wakes_on=[self._requested])
 
     @property
     def cutoff_ns(self) -> int:
@@ -95,14 +95,15 @@ class Horizon(Worker):
 
     def request(self) -> None:
         """Have it advance soon. This does not block."""
-        self._wanted.set()
+        self._is_wanted = True
+        self._requested.notify()
 
-    def _step(self) -> float:
-        if not self._cluster.is_draining:
-            self._wanted.wait()
-        elif self.covers_placement and not self.unsynced and not self._wanted.wait(POLL_S):
-            return 0.0
-        self._wanted.clear()
+    def _step(self) -> green.Pause:
+        if not self._is_wanted and not self._cluster.is_draining:
+            return green.Idle()
+        if not self._is_wanted and self.covers_placement and not self.unsynced:
+            return green.Idle(max_s=POLL_S)
+        self._is_wanted = False
         if self.advance():
             return PAUSE_S
         self.request()
@@ -123,7 +124,9 @@ class Horizon(Worker):
         now_ns, now = age_clock.since_boot_ns(), time.monotonic()
         placement, version, is_draining = self._cluster.placement, self._live_set.version, self._cluster.is_draining
         writes = self._ask_until_drain_is_known() if is_draining else ask_writes(self._cluster, QUERY_TIMEOUT_S)
-        age_s, unsynced = self._oldest_write_s(writes), self._anti_entropy.pull_all()
+        age_s, failures = self._oldest_write_s(writes), self._anti_entropy.sync_all()
+        unpulled = {id for id in failures if not self._anti_entropy.has_pulled_since(id, now)}
+        unsynced = [it for it in self._cluster.members() if it.id in failures and it.id not in self._cluster.away]
         try:
             self._gc_roots.catch_up()
             if not self._await_audit(deadline):
@@ -143,11 +146,14 @@ class Horizon(Worker):
             action = "answer this node" if silent else "hear of the drain"
             self.waits_for = f"{self._cluster.names(silent or unaware)} to {action}"
             return False
-        self._covered, self.unsynced = (placement, version), sorted(it.name for it in unsynced)
-        if not self._may_pass(unsynced):
+        unheard = [it for it in unsynced if it.id in unpulled]
+        may_pass = self._may_pass(unsynced, unheard)
+        self._covered = placement, version
+        self.unsynced = sorted(it.name for it in (unheard if may_pass else unsynced))
+        if not may_pass:
             log.info("surplus copies have to wait for the pins of %s", ", ".join(self.unsynced))
             return False
-        age_s = max(age_s, self._lease_s * bool(unsynced))
+        age_s = max(age_s, self._lease_s * bool(unpulled))
         if now - age_s > self.cutoff_at:
             self.cutoff_at, self._since_boot_ns = now - age_s, now_ns - int(1e9 * age_s)
         self._vouched = version
@@ -156,10 +162,10 @@ class Horizon(Worker):
     def oldest_write_ns(self) -> int | None:
         """Return the oldest age token on which a write of any member may rely, or None if no write runs.
 
-        Raises Unready unless all members answer.
+        Raises Unready unless all members answer that are not dead.
         """
         now_ns, writes = age_clock.since_boot_ns(), ask_writes(self._cluster, PATIENCE_S)
-        if silent := [id for id, it in writes.items() if it is None]:
+        if silent := [id for id, it in writes.items() if it is None and not self._cluster.is_dead(id)]:
             raise errors.Unready(f"{self._cluster.names(silent)} did not say which writes are running")
         age_s = self._oldest_write_s(writes)
         return age_clock.earliest_stamp_ns(now_ns - int(1e9 * age_s)) if age_s else None
@@ -168,25 +174,29 @@ class Horizon(Worker):
     def _lease_s(self) -> float:
         return lease_s(self._config().storage.gc_grace)
 
-    def _oldest_write_s(self, writes: Mapping[str, Writes | None]) -> float:
+    def _oldest_write_s(self, writes: Mapping[str, RepairState | None]) -> float:
         """A member that does not tell is given a lease. If its write takes longer, it checks its copies again."""
         ages = (self._lease_s if it is None or it.relied_s is None else it.relied_s for it in writes.values())
         return max([self._replicator.relied_s(), *ages])
 
-    def _may_pass(self, unsynced: list[Member]) -> bool:
-        """Return whether these members are all dead or broken, and too few to have every copy of a pin."""
-        are_down = all(it.fault or not it.is_reachable for it in unsynced)
+    def _may_pass(self, unsynced: list[Member], unheard: list[Member]) -> bool:
+        """Return whether the horizon may move without these members. The `unheard` ones have not sent their pins."""
+        essential = {it.id for it in self._cluster.essential_members()}
+        are_down = all(it.fault or not it.is_reachable for it in unheard)
         # A pin with two replicas is acknowledged by two members, even if the quorum is higher.
-        return are_down and len(unsynced) < min(2, self._config().cluster.write_quorum)
+        are_few = len(unheard) < min(2, self._config().cluster.write_quorum)
+        # A pin that only this node knows must reach every collector's majority before it leaves its blocks to others.
+        are_told = len(unsynced) < 2 and not essential <= {it.id for it in unsynced}
+        return are_down and are_few and are_told
 
-    def _ask_until_drain_is_known(self) -> Mapping[str, Writes | None]:
+    def _ask_until_drain_is_known(self) -> Mapping[str, RepairState | None]:
         """A member that has not heard of the drain may still end a write that counts on this node."""
         deadline = time.monotonic() + PATIENCE_S
         while self._unaware(writes := ask_writes(self._cluster, QUERY_TIMEOUT_S)) and time.monotonic() < deadline:
             green.sleep(GOSSIP_S)
         return writes
 
-    def _unaware(self, writes: Mapping[str, Writes | None]) -> list[str]:
+    def _unaware(self, writes: Mapping[str, RepairState | None]) -> list[str]:
         ids = (peer.member.id for peer in self._cluster.live_peers())
         return [id for id in ids if (it := writes.get(id)) is None or it.places_caller]
 
@@ -211,26 +221,11 @@ class Horizon(Worker):
 # --- peer writes ---------------------------------------------------------------------------------------
 # Asks the other members about their running writes, for the horizon.
 
-class Writes(NamedTuple):
-    """A member's answer."""
 
-    relied_s: float | None = None
-    """For how long its oldest uncommitted write has relied on its copies."""
-    places_caller: bool = False
-    """Whether its writes may still put copies on this node."""
-    borrowed_s: float | None = None
-    """For how long its oldest snapshot or rename has been running, if it has one."""
-
-
-def ask_writes(cluster: Cluster, timeout_s: float) -> dict[str, Writes | None]:
+def ask_writes(cluster: Cluster, timeout_s: float) -> dict[str, RepairState | None]:
     """Return the answer of each other member by id, or None if it gave none."""
-    def ask(peer: PeerClient) -> Writes:
-        body = peer.call("probe", lambda it: it.request("HEALTH", first_byte_s=timeout_s), timeout_s)
-        fields = wire.parse_json(body, dict)
-        ages = fields.get("relied_s"), fields.get("borrowed_s")
-        if not all(it is None or (isinstance(it, int | float) and 0 <= it < 1e9) for it in ages):
-            raise errors.ProtocolError("relied_s and borrowed_s must be durations")
-        return Writes(ages[0], bool(fields.get("places_caller")), ages[1])
+    def ask(peer: PeerClient) -> RepairState:
+        return peer.call("probe", lambda it: it.call(REPAIR_STATE, None, timeout_s), timeout_s)
 
     answers = cluster.ask_peers(ask, timeout_s).results
     return {it.id: answers.get(it.id) for it in cluster.members() if it.id != cluster.id}

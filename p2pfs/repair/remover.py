@@ -1,4 +1,6 @@
-"""Removes the copies of blocks that `repair/removal.py` allows. Nothing else does.
+"""Removes the copies of blocks that `repair/removal_rule.py` allows.
+
+Besides this module, only a failed write takes back the copies that it has created, and the quarantine corrupt ones.
 
 That rule judges a snapshot. This module takes the steps in the order that keeps the snapshot true until the discard.
 The numbers in parentheses are the invariants of docs/internals/REMOVAL.md.
@@ -29,7 +31,7 @@ from p2pfs.repair.audit.block_decisions import owners
 from p2pfs.repair.audit.replica_count import count_elsewhere
 from p2pfs.repair.horizon import Horizon
 from p2pfs.repair.mark.live_set import LiveSet
-from p2pfs.repair.removal import Found, Hold, View, may_collect, why_keep
+from p2pfs.repair.removal_rule import Found, Hold, View, may_collect, why_keep
 from p2pfs.repair.resync_queue import Amount
 
 log = logging.getLogger(__name__)

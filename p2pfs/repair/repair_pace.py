@@ -41,8 +41,9 @@ class RepairPace:
     @property
     def rate(self) -> int:
         """The present limit, in bytes per second."""
-        repair = self._config().repair
-        if self.clients.is_busy(time.monotonic()) or self._are_peers_busy():
+        repair = (config := self._config()).repair
+        # Someone may be working at a part-time member.
+        if config.node.always_on == "no" or self.clients.is_busy(time.monotonic()) or self._are_peers_busy():
             return repair.rate
         # A `rate` that someone has chosen may be there to spare a link.
         return max(repair.rate, repair.idle_rate or DEFAULT_IDLE_RATE * (repair.rate == DEFAULT_RATE))
@@ -56,6 +57,7 @@ class RepairPace:
     def count(self, moved_bytes: int) -> None:
         """Count bytes that were moved."""
         self._limit.set_rate(self.rate)
+        self._limit.burst = int(self._config().repair.rate * BURST_S)
         self._limit.reserve(time.monotonic(), moved_bytes)
 
     def throttle(self, moved_bytes: int = 0) -> None:

@@ -13,6 +13,7 @@ from p2pfs.content.fetch_block import Fetcher
 from p2pfs.content.replicate import Replicator
 from p2pfs.disks.blocks.io_jobs import IngestedLeaf
 from p2pfs.disks.buffers import SMALL, BufferPool
+from p2pfs.disks.fill_level import Fill
 from p2pfs.disks.index.live_block import LiveBlock
 from p2pfs.disks.local_store import SMALL_BATCH, LocalStore
 from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
@@ -23,7 +24,6 @@ from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
 
-IDLE_S = 5.0
 HEAL_BATCH_SIZE = 64
 BATCH_BYTES = 256 * 1024
 """Small blocks are fetched together, up to this size."""
@@ -42,13 +42,14 @@ class Resync(Worker):
         self, local: LocalStore, fetcher: Fetcher, replicator: Replicator, buffers: BufferPool, pace: RepairPace,
         target_replicas: Callable[[LiveBlock], int], is_staying: Callable[[str], bool] = lambda id: True,
         on_healed: Callable[[Multihash, bool], None] = lambda block, is_replaced: None,
-        on_run_dry: Callable[[], None] = lambda: None,
+        on_run_dry: Callable[[], None] = lambda: None, on_reserve: Callable[[], set[str] | None] = lambda: None,
     ) -> None:
         """`target_replicas` returns a block's target replica count, given the current members.
 
         `is_staying` returns whether a member id is not draining. Replicas on draining members do not count.
         `on_healed` learns whether a corrupt replica could be replaced, and must not block.
-        `on_run_dry` is called when `take_refill` would return True.
+        `on_run_dry` is called when `take_refill` would return True. `on_reserve` returns the members that keep their
+        remaining space for clients, or None if repair may use all space.
         """
         super().__init__("repair")
         self.queue = ResyncQueue()
@@ -62,20 +63,21 @@ class Resync(Worker):
         self._target_replicas = target_replicas
         self._is_staying = is_staying
         self._on_healed, self._on_run_dry = on_healed, on_run_dry
+        self._on_reserve = on_reserve
         self._fetched_at_refill = 0
         self._extra = ExtraWorkers(self._group, self._fetch_next, lambda: pace.workers)
         self._retries: dict[Multihash, tuple[float, float]] = {}
         """For each failed block, the earliest time to retry and the current backoff."""
         self._batches = green.Semaphore(WORKERS)
         """More batches at once would take all write jobs from the clients."""
-        self._work = green.Event()
+        self._queued = green.Signal()
         self._healing: dict[Multihash, None] = {}
         for number in range(WORKERS):
-            self._add_loop(f"worker-{number}", self._step)
+            self._add_loop(f"worker-{number}", self._step, wakes_on=[self._queued])
 
     def wake(self) -> None:
         """Notify the workers that the queue has new blocks."""
-        self._work.set()
+        self._queued.notify()
 
     def reset_backoff(self) -> None:
         """Reset all backoffs, because members joined, space was freed, or an audit was requested."""
@@ -85,7 +87,7 @@ class Resync(Worker):
         """Replace a corrupt replica that was quarantined, whether or not a pin references the block."""
         if len(self._healing) < HEAL_BATCH_SIZE:
             self._healing[block] = None
-            self._work.set()
+            self._queued.notify()
         else:
             self._on_healed(block, False)
 
@@ -103,16 +105,13 @@ class Resync(Worker):
     def _needs_refill(self) -> bool:
         return self.queue.has_run_dry and self.fetched_blocks >= self._fetched_at_refill + REFILL_BLOCKS
 
-    def _step(self) -> float:
+    def _step(self) -> green.Pause:
         if self._healing:
             block = next(iter(self._healing))
             del self._healing[block]
             self._heal(block)
             return 0.0
-        if not self._fetch_next():
-            self._work.clear()
-            self._work.wait(IDLE_S)
-        return 0.0
+        return 0.0 if self._fetch_next() else green.Idle()
 
     def _fetch_next(self) -> bool:
         if not (batch := self._take()):
@@ -153,7 +152,7 @@ class Resync(Worker):
         with contextlib.suppress(errors.P2pfsError):
             stored.update(itertools.compress(batch, local.have([it.block for it in batch], renew=True)))
             wanted = {CID(RAW, it.block): it for it in batch if it not in stored}
-            if wanted and local.run(local.store.free_bytes) >= BATCH_BYTES:
+            if wanted and self._free_bytes() >= BATCH_BYTES:
                 self._pace.throttle()
                 # A single replica is on the member whose place this node has taken.
                 found = self._fetcher.small_blocks({it: max(2, wanted[it].replicas) for it in wanted}, BATCH_TIMEOUT_S)
@@ -198,9 +197,14 @@ class Resync(Worker):
         backoff_s = min(RETRY_MAX_S, max(RETRY_S, 2 * self._retries.get(block, (0.0, 0.0))[1]))
         self._retries[block] = (time.monotonic() + backoff_s, backoff_s)
 
+    def _free_bytes(self, may_use_reserve: bool = False) -> int:
+        free = self._local.run(self._local.store.free_bytes)
+        keeps_reserve = not may_use_reserve and self._on_reserve() is not None
+        return 0 if keeps_reserve and Fill(self._local.usage().bytes, free).is_on_reserve else free
+
     def _is_displaced(self, live: LiveBlock, cid: CID) -> bool:
         """Return whether this disk is full and other nodes hold enough replicas, so that no fetch is needed."""
-        if self._local.run(self._local.store.free_bytes) >= live.size:
+        if self._free_bytes(live.is_branch) >= live.size:
             return False
         (holders,), _ = self._fetcher.holders([cid])
         return sum(map(self._is_staying, holders)) >= self._target_replicas(live)
@@ -208,6 +212,8 @@ class Resync(Worker):
     def _store(self, live: LiveBlock, cid: CID, data: memoryview) -> None:
         """Store a fetched block. Raises NoSpace if it fits neither here nor on enough other nodes."""
         try:
+            if not live.is_branch and self._on_reserve() is not None and not self._free_bytes():
+                raise errors.NoSpace("this node keeps its last space for clients while a member is dead")
             self._local.put(cid.multihash, data, is_verified=True)
         except errors.NoSpace as error:
             if not self._displace(live, cid, data, error):
@@ -227,7 +233,9 @@ class Resync(Worker):
         """Replicate a block that does not fit here to the next-ranked nodes. Returns whether it has enough replicas."""
         target_replicas = self._target_replicas(live)
         leaf = IngestedLeaf(cid.multihash, False, None, error)
-        replicas = self._replicator.put(cid, data, target_replicas, 1, lambda *_: None, leaf)
+        if spared := self._on_reserve():
+            spared -= self._fetcher.holders([cid])[0][0]
+        replicas = self._replicator.put(cid, data, target_replicas, 1, lambda *_: None, leaf, spared=spared or ())
         return len(replicas.holders) >= target_replicas
 
     def _heal(self, block: Multihash) -> None:

@@ -126,7 +126,7 @@ class Sweep:
 
     def _orphans(self, live_set: LiveSet, is_blocked: bool) -> list[Pin]:
         """Tombstones are lost only with their catalog or ledger, so one search after a start or a rebuild will do."""
-        if (state := (live_set.walks.basis, is_blocked)) in self._without_orphans:
+        if (state := (live_set.walks.sources, is_blocked)) in self._without_orphans:
             return []
         if not (maps := self._expired_maps.needed_orphans()):
             self._without_orphans.add(state)

@@ -9,8 +9,7 @@ from xml.etree.ElementTree import Element
 
 from p2pfs import errors
 from p2pfs.s3_formats.error_codes import S3Error
-from p2pfs.s3_formats.s3api_json import parse_json, to_xml
-from p2pfs.s3_formats.xml_documents import number_at, read, value_at
+from p2pfs.s3_formats.xml_documents import number_at, parse_json, read, to_xml, value_at
 
 METHODS = frozenset(("GET", "PUT", "HEAD", "POST", "DELETE"))
 MAX_RULES = 100

@@ -132,9 +132,10 @@ class S3Error(errors.Refused):
         return cls(code, str(cause)[:1].upper() + str(cause)[1:], None, **fields)
 
 
-def invalid_argument(name: str, problem: str) -> S3Error:
+def invalid_argument(name: str, problem: str, value: str | None = None) -> S3Error:
     """Return the error for a header, parameter or element. `problem` is a sentence without its subject."""
-    return S3Error("InvalidArgument", f"{name} {problem}", ArgumentName=name)
+    given = {} if value is None else {"ArgumentValue": value}
+    return S3Error("InvalidArgument", f"{name} {problem}", None, ArgumentName=name, **given)
 
 
 NODE_ERROR_CODES: dict[type[errors.P2pfsError], str] = {

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import os
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.buckets.lifecycle import FIELDS, pack, removes_surplus, unpack
+from p2pfs.buckets.lifecycle import FIELDS, Rule, pack, removes_surplus, unpack
 from p2pfs.s3_formats import lifecycle_xml
 from p2pfs.s3_formats.xml_documents import document, iso_time
 
@@ -56,10 +56,10 @@ class LifecycleRule(NamedTuple):
         return bool(self.tags) or self.larger_than_bytes is not None or self.smaller_than_bytes is not None
 
 
-def from_stored(stored: dict[str, Any]) -> LifecycleRule:
+def from_stored(stored: Rule) -> LifecycleRule:
     """Convert a stored rule."""
     stored = unpack(stored)
-    numbers: dict[str, Any] = {name: stored.get(field) for name, field in _NUMBERS.items()}
+    numbers: Rule = {name: stored.get(field) for name, field in _NUMBERS.items()}
     if numbers["noncurrent_days"] is None and not removes_surplus(stored):
         numbers["noncurrent_kept"] = None  # an older version stored it, and it has no effect
     return LifecycleRule(
@@ -70,7 +70,7 @@ def from_stored(stored: dict[str, Any]) -> LifecycleRule:
     )
 
 
-def with_rule(rules: list[dict[str, Any]], rule: LifecycleRule) -> list[dict[str, Any]]:
+def with_rule(rules: list[Rule], rule: LifecycleRule) -> list[Rule]:
     """Add a rule to the stored ones, or replace the one with its ID. Raises UsageError, Refused, S3Error."""
     new = _to_stored(rule._replace(id=rule.id or os.urandom(16).hex()))
     old = next((it for it in rules if it["id"] == new["id"]), None)

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Any
 from xml.etree.ElementTree import Element
 
-from p2pfs.buckets.lifecycle import ACTIONS, is_filtered
+from p2pfs.buckets.lifecycle import ACTIONS, Rule, is_filtered
 from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 from p2pfs.s3_formats.xml_documents import check_tags, flag_at, iso_time, number_at, read, value_at
 
@@ -34,7 +34,7 @@ _ELEMENTS = "Rule* " + " ".join(f"Rule/{path}" for path in (
 _DATE = re.compile(r"(\d{4}-\d\d-\d\d)(T00:00:00(\.0+)?(Z|\+00:00)?)?")
 
 
-def read_rules(body: bytes) -> list[dict[str, Any]]:
+def read_rules(body: bytes) -> list[Rule]:
     """Parse a LifecycleConfiguration. Raises S3Error.
 
     Unsupported elements are rejected, because a rule whose filter was ignored would delete more than intended.
@@ -115,7 +115,7 @@ def parse_midnight(text: str) -> int:
     raise S3Error("InvalidArgument", "'Date' must be at midnight GMT, as 2030-01-31T00:00:00Z", ArgumentName="Date")
 
 
-def rule_elements(rule: dict[str, Any]) -> list[tuple[str, Any]]:
+def rule_elements(rule: Rule) -> list[tuple[str, Any]]:
     """Return the XML content of a rule."""
     prefix = ("Prefix", rule["prefix"])
     conditions: list[tuple[str, Any]] = [

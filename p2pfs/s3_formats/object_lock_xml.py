@@ -24,7 +24,7 @@ def from_headers(headers: Mapping[str, str], now_ms: int) -> dict[str, Any]:
     if (mode is None) != (until is None):
         raise invalid_argument(MODE, f"and {UNTIL} must be given together")
     if hold not in _HOLDS:
-        raise S3Error("InvalidArgument", f"{HOLD} must be ON or OFF", ArgumentName=HOLD, ArgumentValue=hold)
+        raise invalid_argument(HOLD, "must be ON or OFF", hold)
     if mode is None or until is None:
         return {**_HOLDS[hold]}
     try:

@@ -1,18 +1,20 @@
-"""Serializes the XML of S3 responses and parses the XML of request bodies."""
+"""Serializes the XML of S3 responses, and parses the XML of request bodies and the JSON that stands for it."""
 
 from __future__ import annotations
 
 import functools
+import json
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from itertools import pairwise
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from urllib.parse import quote
 from xml.etree.ElementTree import Element, TreeBuilder
 from xml.parsers import expat
 from xml.sax.saxutils import escape
 
+from p2pfs import errors
 from p2pfs.s3_formats.checksums import ALGORITHMS
 from p2pfs.s3_formats.error_codes import S3Error
 
@@ -289,3 +291,54 @@ def iso_time(at_ms: int) -> str:
 @functools.lru_cache(1024)
 def _iso_time(at_s: int) -> str:
     return datetime.fromtimestamp(at_s, UTC).strftime("%Y-%m-%dT%H:%M:%S.000Z")
+
+
+# --- the JSON that `aws s3api` takes, converted to the XML that it sends, for S3's parsers to validate --
+
+_MAX_DEPTH = 8
+_FILTERS = ("Filter", "And", "Condition")
+_NOT_TEXT = re.compile("[\x00-\x08\x0b-\x1f\ud800-\udfff\ufffe\uffff]")
+"""What XML cannot hold, or would change."""
+Fields = dict[str, Any]
+
+
+def parse_json(text: str | bytes, words: str = "") -> Fields:
+    """Parse an object. `words` names what else the user may give. Raises UsageError."""
+    try:
+        value = json.loads(text, object_pairs_hook=_unique)
+    except (ValueError, RecursionError) as error:
+        raise errors.UsageError(f"give {words}{' or ' * bool(words)}the JSON that `aws s3api` takes: {error}") from None
+    if not isinstance(value, dict):
+        raise errors.UsageError("the JSON must be an object")
+    return value
+
+
+def _unique(pairs: list[tuple[str, Any]]) -> Fields:
+    if len(fields := dict(pairs)) < len(pairs):
+        raise ValueError("an object has a field twice")
+    return fields
+
+
+def to_xml(root: str, fields: Fields) -> bytes:
+    """Return the document with this root element. Raises UsageError."""
+    return document(root, list(_json_elements(fields, _MAX_DEPTH)))
+
+
+def _json_elements(fields: Fields, depth: int) -> Iterator[tuple[str, Any]]:
+    """Yield the elements that Amazon's SDKs send. Nulls and wrong types are refused: they could empty a filter."""
+    def content(name: str, value: object) -> object:
+        if isinstance(value, dict) and depth and (value or name in _FILTERS):
+            return list(_json_elements(value, depth - 1))
+        if name not in _FILTERS and isinstance(value, int | str) and not _NOT_TEXT.search(str(value)):
+            return value
+        raise errors.UsageError(f"the value of {name} is not valid")
+
+    for name, value in fields.items():
+        if not re.fullmatch("[A-Za-z]{1,64}", name):
+            raise errors.UsageError(f"there is no field {name[:64]!r}")
+        if isinstance(value, list) and name.endswith(("s", "Set")):
+            items = [(name.removesuffix("s").removesuffix("Set"), content(name, it)) for it in value]
+            yield from [(name, items)] if name in ("RoutingRules", "TagSet") else items
+        else:
+            is_key_filter = name == "Key" and isinstance(value, dict)
+            yield "S3Key" if is_key_filter else name.removesuffix("Arn"), content(name, value)

@@ -8,12 +8,11 @@ import textwrap
 from collections.abc import Generator, Iterator, Sequence
 
 from p2pfs import errors
+from p2pfs.admin.verbs import ACCEPT, CLOCK, AcceptRequest, Doubt, Doubts
+from p2pfs.base.terminal import confirm
 from p2pfs.client.client import Client
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET, default_address
-from p2pfs.health.doubts import CLOCK, Doubt, Doubts
 from p2pfs.net.client_connection import connect
-from p2pfs.protocol import wire
-from p2pfs.setup.questions import confirm
 
 CONNECT_TIMEOUT_S = 10.0
 RESPONSE_TIMEOUT_S = 120.0
@@ -58,7 +57,6 @@ def offer(socket: str, is_for_clock: bool, is_confirmed: bool) -> Generator[str,
 
 def request(socket: str, accepted: Sequence[Doubt] = ()) -> Doubts:
     """Return the node's doubts, and accept the given ones. Raises P2pfsError."""
-    body = wire.dump_json({"kinds": [it.kind for it in accepted]})
     try:
         connection = connect(socket, None, CONNECT_TIMEOUT_S, None)
     except errors.Unreachable as error:
@@ -66,7 +64,7 @@ def request(socket: str, accepted: Sequence[Doubt] = ()) -> Doubts:
             f"no node answers at {error}; start it, run this as root, or name its control socket with --node"
         ) from None
     with contextlib.closing(connection):
-        return wire.decode_body(Doubts, connection.request("ACCEPT", body=body, first_byte_s=RESPONSE_TIMEOUT_S))
+        return connection.call(ACCEPT, AcceptRequest(tuple(it.kind for it in accepted)), RESPONSE_TIMEOUT_S)
 
 
 def _inventory(socket: str) -> str:

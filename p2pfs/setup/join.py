@@ -5,21 +5,20 @@ from __future__ import annotations
 import contextlib
 import datetime
 import os
-import socket
 import ssl
 import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors, units
+from p2pfs.access.verbs import JOIN, JoinRequest, JoinResponse
 from p2pfs.cluster.features import too_old_message
 from p2pfs.config import ALL_OPTIONS, CLUSTER_WIDE, is_loopback, split_address, value_types
-from p2pfs.formats.json_records import NOT_EMPTY, at_most
 from p2pfs.net import certificates, tls
 from p2pfs.net.certificates import Authority
 from p2pfs.net.client_connection import connect
+from p2pfs.net.listen import host_towards
 from p2pfs.protocol import wire
 from p2pfs.protocol.invitation import CLUSTER_DIGITS, InvitationToken, format_token, parse_token, server_name
 from p2pfs.setup import listen_addresses
@@ -29,26 +28,7 @@ from p2pfs.setup.node_files import LISTEN, NodeFiles, path_exists
 CONNECT_TIMEOUT_S = 10.0
 GUEST = "guest"
 """Common name of a guest's certificate."""
-
-
-class JoinResponse(NamedTuple):
-    """The response to JOIN: the settings that a new member needs."""
-
-    secrets: Annotated[list[str], NOT_EMPTY, at_most(8)]
-    """The cluster's secrets. The first is current, and the others are also accepted."""
-    seeds: Annotated[list[str], NOT_EMPTY, at_most(16)]
-    options: dict[str, Any]
-    """The parsed cluster-wide options, by `section.key`."""
-    is_name_taken: bool = False
-    """Whether a member has the new node's name already."""
-    listeners: dict[str, str] = {}  # noqa: RUF012 - never changed
-    """Where the inviting node serves clients, by the options in LISTENERS."""
-    has_https: bool = False
-    """Whether it has `[gateway] tls_cert`."""
-    has_auto_https: bool = False
-
-    def __repr__(self) -> str:
-        return f"Welcome(from {self.seeds})"
+PART_TIME = "node.always_on=no"
 
 
 def join(
@@ -68,7 +48,8 @@ def join(
             f"the invitation has expired, {units.format_duration(expired_s)} ago by this machine's clock; "
             "p2pfs-cli invite prints another one"
         )
-    files = NodeFiles(path, [f"{LISTEN}={_listen_address(token)}", *listen_addresses.with_https(options)])
+    is_part_time = PART_TIME in options
+    files = NodeFiles(path, [f"{LISTEN}={_listen_address(token, is_part_time)}", *listen_addresses.with_https(options)])
     if path_exists(files.secret_file):
         raise errors.Refused(
             f"{files.secret_file} already exists: is this machine a member? Move it away, or name a file in another "
@@ -80,7 +61,9 @@ def join(
         shared = [f"{name}={ALL_OPTIONS[name].kind.show(value)}" for name, value in response.options.items()]
         draft = files.draft()
         is_serving = not all(map(is_loopback, response.listeners.values()))
-        if is_serving:
+        if is_part_time:  # clients should not depend on it
+            proposed = {}
+        elif is_serving:
             proposed = listen_addresses.like(response.listeners, draft, options)
         else:
             proposed = listen_addresses.usual(draft, options)
@@ -111,20 +94,21 @@ def _differences(response: JoinResponse) -> list[str]:
     return []
 
 
-def _listen_address(token: InvitationToken) -> str:
-    """Return the listen address from the environment, or the default port on our address towards the inviter."""
+def _listen_address(token: InvitationToken, is_part_time: bool) -> str:
+    """Return the listen address from the environment, or the default port on our address towards the inviter.
+
+    A part-time member may get another address, so it listens on all.
+    """
     if variable := os.environ.get(ALL_OPTIONS[LISTEN].variable):
         return variable
-    host, port = split_address(token.address)
-    default = split_address(ALL_OPTIONS[LISTEN].default_text(os.environ))[1]
+    port = split_address(ALL_OPTIONS[LISTEN].default_text(os.environ))[1]
     try:
-        family, kind, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, kind) as probe:
-            probe.connect(address)  # connecting a UDP socket sends nothing
-            local_ip = probe.getsockname()[0]
+        address = f"{host_towards(token.address)}:{port}"
     except OSError as error:
         raise errors.Unreachable(f"{token.address} cannot be reached: {error.strerror or error}") from None
-    return f"[{local_ip}]:{default}" if ":" in local_ip else f"{local_ip}:{default}"
+    if is_part_time and not is_loopback(address):
+        return f"[::]:{port}" if address.startswith("[") else f"0.0.0.0:{port}"
+    return address
 
 
 def request_join(token: InvitationToken, name: str) -> JoinResponse:
@@ -146,9 +130,9 @@ def request_join(token: InvitationToken, name: str) -> JoinResponse:
             "another one"
         ) from None
     with contextlib.closing(connection):
-        body = connection.request("JOIN", wire.VERSION, name)
-    response = parse_join_response(body)
-    if "listeners" not in wire.parse_json(body, dict):  # a guest may not send HELLO, and this field came after `runs`
+        sent = connection.call(JOIN, JoinRequest(wire.VERSION, name))
+    response = checked_response(sent)
+    if not sent.listeners:  # a guest may not send HELLO, and this field came after `runs`
         raise errors.Refused(too_old_message(token.address))
     fingerprints = [certificates.derive_authority(secret).fingerprint[:CLUSTER_DIGITS] for secret in response.secrets]
     if token.cluster not in fingerprints:
@@ -167,9 +151,8 @@ def _context(authority: Authority) -> ssl.SSLContext:
         return tls.client_context(authority.pem.decode("ascii"), str(cert_file), str(key_file))
 
 
-def parse_join_response(body: bytes) -> JoinResponse:
-    """Parse and validate a JOIN response, ignoring options that this version does not know. Raises ProtocolError."""
-    sent = wire.decode_body(JoinResponse, body)
+def checked_response(sent: JoinResponse) -> JoinResponse:
+    """Validate a JOIN response, ignoring options that this version does not know. Raises ProtocolError."""
     try:
         return JoinResponse(
             [value_types.SECRET.parse(secret).reveal() for secret in sent.secrets],

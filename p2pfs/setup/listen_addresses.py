@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 
 from p2pfs import errors
+from p2pfs.base.terminal import ask, is_terminal
 from p2pfs.config import ALL_OPTIONS, Config, is_loopback, split_address, value_types
 from p2pfs.config.value_types import is_wildcard
 from p2pfs.net.listen import listen_tcp
-from p2pfs.setup.questions import ask, is_terminal
 
 LISTENERS = {
     "s3.listen": "S3", "gateway.listen": "the console", "gateway.share_listen": "share links",

@@ -9,16 +9,20 @@ import base64
 import contextlib
 import hmac
 import json
+import os
 import re
 from collections.abc import Callable, Mapping, MutableMapping
+from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.base import ini
 from p2pfs.buckets.master_keys import wrapping
 from p2pfs.buckets.master_keys.key_text import Key
-from p2pfs.config import Config, list_syntax
+from p2pfs.config import Config, Secret, list_syntax
 from p2pfs.config.value_types import is_wildcard
+from p2pfs.config.webhooks import WEBHOOKS, Webhook
+from p2pfs.disks.datadir import write_atomically
 
 PREFIX = "MINIO_"
 KMS_KEY = "MINIO_KMS_SECRET_KEY"
@@ -191,3 +195,46 @@ def warning(name: str) -> str:
 
 def _plain(value: str) -> str:
     return ini.unquote(value.strip(ini.PADDING))
+
+
+# --- webhooks: MINIO_NOTIFY_WEBHOOK_* become `[s3] webhooks` --------------------------------------------
+
+WEBHOOK_PREFIX = "MINIO_NOTIFY_WEBHOOK_"
+WEBHOOKS_VARIABLE = "P2PFS_S3_WEBHOOKS"
+DEFAULT_WEBHOOK = "_"
+"""MinIO's name for the webhook whose variables have no suffix."""
+_ENABLED = ("on", "true", "1", "t", "enabled")
+
+
+def pop_webhooks(environ: MutableMapping[str, str]) -> dict[Webhook, Secret]:
+    """Remove the enabled webhooks from the environment, and return them with their tokens. Raises ConfigError.
+
+    None is taken if our own variable is set.
+    """
+    def pop(name: str) -> str:
+        return ini.unquote(environ.pop(f"{WEBHOOK_PREFIX}{name}", "").strip(ini.PADDING))
+
+    webhooks = {}
+    names = () if WEBHOOKS_VARIABLE in environ else sorted(environ)
+    matches = (re.fullmatch(rf"{WEBHOOK_PREFIX}ENABLE(_.+)?", name) for name in names)
+    for suffix in [match[1] or "" for match in matches if match]:
+        if pop(f"ENABLE{suffix}").lower() in _ENABLED:
+            url = pop(f"ENDPOINT{suffix}").replace(",", "%2C").replace(" ", "%20")
+            try:
+                webhook = WEBHOOKS.parse(f"{suffix[1:] or DEFAULT_WEBHOOK} {url}")[0]
+            except errors.UsageError as error:
+                raise errors.ConfigError(f"{WEBHOOK_PREFIX}ENDPOINT{suffix[:80]}: {error}") from None
+            webhooks[webhook] = Secret(pop(f"AUTH_TOKEN{suffix}"))
+    return webhooks
+
+
+def configure_webhooks(webhooks: dict[Webhook, Secret], folder: str, environ: MutableMapping[str, str]) -> None:
+    """Write the tokens to files in `folder`, and set our variable. Raises P2pfsError."""
+    entries = []
+    for webhook, token in webhooks.items():
+        path = Path(folder, f"webhook-{webhook.name}.token").absolute()
+        if token:
+            write_atomically(path, os.fsencode(token.reveal()))
+        entries.append(str(webhook._replace(token_file=path if token else None)))
+    if entries:
+        environ[WEBHOOKS_VARIABLE] = ", ".join(entries)

@@ -14,8 +14,8 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.base import ini
 from p2pfs.config.value_types import PATHS
+from p2pfs.disk_health.drives import Mount, bind_source, mount_of, read_mounts, volume_of
 from p2pfs.disks.datadir import disk_error, disk_errors, sync_folder
-from p2pfs.disks.set.drives import Mount, bind_source, mount_of, read_mounts, volume_of
 from p2pfs.disks.set.registry import mount_point, read_marker
 from p2pfs.health.capacity import DiskSpace
 from p2pfs.metadata_copy.restore import used_disks

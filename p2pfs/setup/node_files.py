@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from p2pfs import errors
-from p2pfs.access.identity import CLUSTER_FILE, Identity, check_disks_unused
+from p2pfs.access.node_identity import CLUSTER_FILE, Identity, check_disks_unused
 from p2pfs.base import ini
 from p2pfs.buckets.master_keys import master_key_file
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, to_ini

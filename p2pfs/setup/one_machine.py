@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.access import https_trust
-from p2pfs.access.identity import check_disks_unused
+from p2pfs.access.node_identity import check_disks_unused
 from p2pfs.base import linux
 from p2pfs.client.client import Client
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
@@ -24,11 +24,10 @@ from p2pfs.formats.redundancy import MAX_DATA, Redundancy
 from p2pfs.health.capacity import DiskSpace, Layout, NodeSpace, usable_bytes
 from p2pfs.net.listen import listen_tcp
 from p2pfs.setup import new_disks, s3_quickstart, system_service
-from p2pfs.setup.install import InstallStep, command_step, parse_arguments
 from p2pfs.setup.listen_addresses import with_port
 from p2pfs.setup.new_disks import NewDisk
 from p2pfs.setup.service_user import UNIT, USER, has_systemd
-from p2pfs.setup.system_service import CONFIG
+from p2pfs.setup.system_service import CONFIG, InstallStep, command_step, parse_arguments
 from p2pfs.units import format_size
 
 USAGE = """\

@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.admin.verbs import CLOCK
 from p2pfs.backup.recovery_kit import Kit
 from p2pfs.base import ini
+from p2pfs.base.terminal import ask, is_terminal
 from p2pfs.client.client import Client
 from p2pfs.client.encryption_secrets import Secrets, ask_passphrase
 from p2pfs.client.kit_file import read_kit
@@ -27,15 +29,13 @@ from p2pfs.disks.set import registry
 from p2pfs.disks.set.disk_identity import user_name
 from p2pfs.disks.set.registry import MARKER_FILES
 from p2pfs.formats.json_records import encode
-from p2pfs.health.digest import digest
-from p2pfs.health.doubts import CLOCK
+from p2pfs.health.status_summary import digest
 from p2pfs.metadata_copy import restore as metadata_restore
 from p2pfs.metadata_copy.disk_copy import FOLDER, LEDGER
 from p2pfs.metadata_copy.restore import is_unused
 from p2pfs.setup import accept, new_disks, system_service
 from p2pfs.setup.listen_addresses import has_host
 from p2pfs.setup.node_files import SECRET_FILE
-from p2pfs.setup.questions import ask, is_terminal
 from p2pfs.setup.restore_config import RestoredConfig
 from p2pfs.setup.restore_data import DataRestore, unrecovered
 from p2pfs.setup.s3_quickstart import CONFIG

@@ -10,18 +10,18 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
-from p2pfs.access.identity import CLUSTER_FILE, KEY_FILE
+from p2pfs.access.node_identity import CLUSTER_FILE, KEY_FILE
 from p2pfs.backup.recovery_kit import Kit
 from p2pfs.buckets.master_keys import master_key_file
 from p2pfs.buckets.master_keys.recovery_keys import RESTORED_FILE, own_secret_path
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET
-from p2pfs.cluster import fallback_secret, members_file
+from p2pfs.cluster import members_file
 from p2pfs.config import ALL_OPTIONS, Config, load, new_secret, split_address, to_ini, value_types
 from p2pfs.config.oidc import PROVIDERS, Provider
 from p2pfs.config.options import PRIVATE_OPTIONS, WEBHOOK_OPTIONS
 from p2pfs.config.webhooks import WEBHOOKS, Webhook, by_unique_name
 from p2pfs.disks.datadir import disk_errors, write_atomically
-from p2pfs.metadata_copy.disk_copy import Manifest
+from p2pfs.metadata_copy.disk_copy import OWN_SECRET, Manifest
 from p2pfs.metadata_copy.restore import stored_file, stored_settings
 from p2pfs.net.certificates import derive_authority, read_pem
 from p2pfs.net.pem import read_file
@@ -181,7 +181,7 @@ class RestoredConfig:
         if self._given & {"cluster.secret", SECRET_OPTION}:
             return
         if kit is not None and kit.own_secret and not self._copies:
-            self._files[self._data_dir / fallback_secret.SECRET_FILE] = f"{kit.own_secret}\n".encode()
+            self._files[self._data_dir / OWN_SECRET] = f"{kit.own_secret}\n".encode()
         if not self._cluster and not (kit and kit.secrets):
             return  # it has its own secret, which is on the disks
         is_member = members_file.lists_other_members(stored_file(self._copies, members_file.FILE))

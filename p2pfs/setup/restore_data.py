@@ -11,13 +11,14 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
-from p2pfs.access.identity import KEY_FILE
 from p2pfs.access.key_format import KEY_KINDS
+from p2pfs.access.node_identity import KEY_FILE
 from p2pfs.buckets.master_keys import master_key_file
 from p2pfs.buckets.master_keys.recovery_keys import opening_keys
 from p2pfs.buckets.master_keys.registry import VERSION_KIND, Registry
 from p2pfs.catalog.catalog import ACCEPT_LOSS, Catalog
 from p2pfs.config import Config
+from p2pfs.disk_health.problems import Owner
 from p2pfs.disks import layout
 from p2pfs.disks.datadir import disk_error, lock_data_dir, make_folder, prepare_data_dir, sync_folder
 from p2pfs.disks.set import registry
@@ -30,7 +31,6 @@ from p2pfs.metadata_copy.merge import LEDGER_DATABASE, MetadataMerge
 from p2pfs.metadata_copy.position import STARTS_FILE
 from p2pfs.metadata_copy.rollback_guard import read_copy
 from p2pfs.net import certificates
-from p2pfs.repair.disks.disk_health import Owner
 
 _NODE_FILES = (
     "*.sqlite*", "usage*", "scrub", "superseded", "invitations", layout.BLOCKS, layout.PACKS, layout.INDEX, layout.WAL,

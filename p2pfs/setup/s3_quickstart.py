@@ -7,15 +7,18 @@ import logging
 import os
 import time
 from collections.abc import Mapping, MutableMapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.access import key_format
-from p2pfs.access.key_format import list_keys
+from p2pfs.access.verbs import CREATE_KEY, KEYSECRET, LIST_KEYS, REMOVE_KEY, ByKey, NewKey, SecretRequest, all_keys
+from p2pfs.admin.verbs import Applied
 from p2pfs.base import ini
-from p2pfs.buckets.declarations import Applied
+from p2pfs.buckets.gateway_verbs import CHANGE
 from p2pfs.buckets.master_keys import key_text
+from p2pfs.buckets.master_keys.verbs import KMS_NEW, KeyRequest
 from p2pfs.buckets.names import is_bucket_name
 from p2pfs.buckets.rows import BucketInfo
 from p2pfs.buckets.transactions import write_bucket
@@ -24,7 +27,6 @@ from p2pfs.config import ALL_OPTIONS, Config, list_syntax, load, new_secret
 from p2pfs.disks.datadir import disk_errors, write_atomically
 from p2pfs.ledger.rows import ABSENT
 from p2pfs.net.client_connection import Connection, connect
-from p2pfs.protocol import wire
 from p2pfs.setup import minio_variables
 from p2pfs.setup.node_files import AUTHENTICATION_OPTIONS, NodeFiles, path_exists
 
@@ -185,7 +187,7 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
         for name, policy in settings.buckets.items():
             transaction = write_bucket(BucketInfo(name, ABSENT, time.time_ns() // 1_000_000, policy=policy))
             # an existing bucket is left unchanged
-            connection.request("CHANGE", body=wire.dump_json(transaction.to_wire()))
+            connection.call(CHANGE, transaction)
         if settings.apply_file:
             _apply(config, settings.apply_file)
         key = key or _ensure_key(connection, settings)  # last: after a failure, a random secret would never be shown
@@ -232,36 +234,36 @@ def _remove_previous_key(connection: Connection, config: Config, name: str) -> N
     """Revoke the key that the variables named before. `name` is recorded before its key exists, so none is missed."""
     if (previous := _recorded_key(config)) == name:
         return
-    keys = {it["access_key"] for it in list_keys(lambda body: connection.request("KEYS", body=body))["keys"]}
+    keys = {it.access_key for it in all_keys(partial(connection.call, LIST_KEYS)).keys}
     if previous is None and MINIO_DEFAULT in keys - {name} and not _secret_of(connection, MINIO_DEFAULT):
         previous = MINIO_DEFAULT
     if previous in keys:
-        _request(connection, "KEYS", do="remove", access_key=previous)
+        connection.call(REMOVE_KEY, ByKey(previous))
         log.info("removed the access key %s, which the variables named before", previous)
     write_atomically(config.node.data_dir / ROOT_KEY_FILE, f"{name}\n".encode())
 
 
 def _ensure_key(connection: Connection, settings: S3Settings) -> S3Credentials:
     """Return the requested key, or else the oldest unrestricted admin key. Creates or replaces the key if needed."""
-    keys = list_keys(lambda body: connection.request("KEYS", body=body))["keys"]
+    keys = all_keys(partial(connection.call, LIST_KEYS)).keys
     admin_keys = sorted(
-        (it["created"], it["access_key"]) for it in keys
-        if it["role"] == ROLE and not any(map(it.get, ("bucket", "prefix", "expires")))
+        (it.created, it.access_key) for it in keys
+        if it.role == ROLE and not (it.bucket or it.prefix or it.expires)
     )
     name = settings.access_key or next((it for _, it in admin_keys if _secret_of(connection, it)), "")
-    if name in {it["access_key"] for it in keys}:
+    if name in {it.access_key for it in keys}:
         secret = _secret_of(connection, name)
         if secret and settings.secret_key in ("", secret):
             return S3Credentials(name, secret, is_generated=False)
-        _request(connection, "KEYS", do="remove", access_key=name)
-    created = _request(connection, "KEYS", do="new", role=ROLE, access_key=name, secret_key=settings.secret_key)
-    return S3Credentials(created["access_key"], created["secret_key"], is_generated=not settings.secret_key)
+        connection.call(REMOVE_KEY, ByKey(name))
+    created = connection.call(CREATE_KEY, NewKey(ROLE, access_key=name, secret_key=settings.secret_key))
+    return S3Credentials(created.access_key, created.secret_key, is_generated=not settings.secret_key)
 
 
 def _secret_of(connection: Connection, name: str) -> str:
     """Return the secret of an access key, or "" if it `is_replaced`, or its cluster secret is lost."""
     try:
-        return str(_request(connection, "SIGNER", access_key=name, restricted=True)["secret_key"])
+        return connection.call(KEYSECRET, SecretRequest(name)).secret_key
     except errors.Refused as error:
         if error.is_retryable:
             raise
@@ -270,7 +272,7 @@ def _secret_of(connection: Connection, name: str) -> str:
 
 def _ensure_master_key(connection: Connection, key: key_text.Key) -> None:
     try:
-        _request(connection, "KMS", do="new", name=key.name, keys=key_text.encode([key]).decode())
+        connection.call(KMS_NEW, KeyRequest(key.name, keys=key_text.encode([key]).decode()))
     except errors.Refused as error:
         if error.is_retryable:
             raise
@@ -278,10 +280,6 @@ def _ensure_master_key(connection: Connection, key: key_text.Key) -> None:
             "UNSAFE: %s is no backup of the master key %s (%s); use p2pfs-cli s3 kms export",
             minio_variables.KMS_KEY, key.name, error,
         )
-
-
-def _request(connection: Connection, verb: str, **fields: Any) -> dict[str, Any]:
-    return wire.parse_json(connection.request(verb, body=wire.dump_json(fields)), dict)
 
 
 def format_credentials(url: str, key: S3Credentials, is_terminal: bool) -> str:

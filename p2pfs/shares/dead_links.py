@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from p2pfs.buckets.rows import BUCKET, OBJECT
 from p2pfs.ledger.rows import RowKey, Txn, prefix_end, weight
 from p2pfs.ledger.storage.reader import LedgerReader
-from p2pfs.ledger.storage.rules import Batch, Summary, Trigger
+from p2pfs.ledger.storage.transaction_hooks import Batch, Summary, Trigger
 from p2pfs.shares import share_links
 from p2pfs.shares.share_links import Link, Target, folders_of
 

@@ -14,11 +14,13 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from p2pfs import errors
-from p2pfs.access.revocations import encode_id
+from p2pfs.access.revocations import SHARE_LINK, encode_id
 from p2pfs.buckets.names import SCHEME
 from p2pfs.ledger.rows import Row
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.verbs import NOTHING, Streaming
 
-KIND = "share"
+KIND = SHARE_LINK
 URL_PREFIX = "/share/"
 PIN, NAMES, CONTENT, BUCKET = "pin", "names", "content", "bucket"
 """Where a link looks: in the newest pin of a name, among the pin names with a prefix, under a CID, or in a bucket."""
@@ -55,6 +57,17 @@ class Target(NamedTuple):
         return "shared" if is_unnamed else name
 
 
+class SentLink(NamedTuple):
+    """A part of the response to LINKS."""
+
+    id: str
+    target: Target
+
+
+SEND_LINKS = Streaming("LINKS", NOTHING, SentLink, NOTHING, Right.MEMBER)
+"""What each link opens, for a member whose own ledger is incomplete."""
+
+
 class Link(NamedTuple):
     """The value of a link's row. No field may be called `cid`, since that would keep removed content alive."""
 
@@ -83,13 +96,6 @@ class Link(NamedTuple):
             return None
         is_valid = list(map(type, (*link.target, *link[1:]))) == [str, str, str, bool, int, int, int, str, str, str]
         return link if is_valid and link.target.source in (PIN, NAMES, CONTENT, BUCKET) else None
-
-
-class SentLink(NamedTuple):
-    """A part of the response to LINKS."""
-
-    id: str
-    target: Target
 
 
 def folders_of(name: str) -> list[str]:

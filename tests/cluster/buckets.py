@@ -13,6 +13,7 @@ from botocore.config import Config
 
 from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.s3 import ACCESS, SECRET, make_key
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.gateway.common.node_client import NodeClient as Gateway
 from p2pfs.ledger.rows import Row, RowKey, Txn
 
@@ -63,7 +64,7 @@ def listed_keys(node: Node) -> list[dict[str, Any]]:
 
 def rows(node: Node, kind: str, bucket: str = "") -> list[Row]:
     with Gateway(str(node.control)) as gateway:
-        found = gateway.ledger.rows(after=RowKey(kind, bucket, "", -(2**63)))["rows"]
+        found = gateway.ledger.rows(RowQuery(after=RowKey(kind, bucket, "", -(2**63)))).rows
     return [Row.from_wire(list(row)) for row in found]
 
 

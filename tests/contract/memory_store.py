@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator, Sequence
+from types import SimpleNamespace
 
 from p2pfs import errors
 from p2pfs.disks.age_clock import stamp_ns
@@ -39,6 +40,7 @@ class MemoryStore:
         self._blocks: dict[Multihash, tuple[bytes, int]] = {}
         self._quarantined: list[bytes] = []
         self.index = _Index(self)
+        self.packs = SimpleNamespace()
 
     def _next_token(self) -> int:
         # Tokens are strictly increasing nanoseconds, so even an immediate renewal changes the token.
@@ -52,6 +54,9 @@ class MemoryStore:
             if entry and renew:
                 self._blocks[block] = entry[0], self._next_token()
             return entry is not None
+
+    def have(self, blocks, renew=False):
+        return [self.has(block, renew) for block in blocks]
 
     def search(self, block):
         return self.has(block)

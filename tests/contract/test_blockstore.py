@@ -187,8 +187,9 @@ def test_discard_removes_unrenewed_block(store: BlockStore) -> None:
 @pytest.mark.trouble
 @pytest.mark.parametrize("renew", [
     lambda store, block, data: store.has(block, renew=True),
+    lambda store, block, data: store.have([make_block(b"absent")[0], block], renew=True) == [False, True],
     lambda store, block, data: store.put(block, data) is None,
-], ids=["has", "put"])
+], ids=["has", "have", "put"])
 def test_discard_keeps_just_renewed_block(
     store: BlockStore, renew: Callable[[BlockStore, bytes, memoryview], bool]
 ) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import p2pfs
+from devtools.harness import loop_disk
 
 CHILD_ENV = {**os.environ, "PYTHONPATH": str(Path(p2pfs.__file__).parents[1])}
 
@@ -60,3 +62,12 @@ def fail():
     fcntl.ioctl(fd, EXT4_IOC_SHUTDOWN, struct.pack("I", 2))
     os.close(fd)
 """
+
+
+def fill(mounted):
+    with (mounted / "ballast").open("ab", buffering=0) as file:
+        for size in (2**20, 4096, 4096):
+            with contextlib.suppress(OSError):
+                while True:
+                    file.write(bytes(size))
+            loop_disk.used(mounted)

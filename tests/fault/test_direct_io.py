@@ -14,6 +14,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 from p2pfs import errors
+from p2pfs.disks import device_reads
 from p2pfs.disks.blocks import direct_io
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
@@ -92,7 +93,8 @@ def test_failed_write_raises_and_leaves_no_file(tmp_path: Path, monkeypatch: pyt
 
 
 def test_read_history_is_bounded() -> None:
-    rereads, blocks = direct_io.RecentReads(), [b"%d" % number for number in range(2 * direct_io.HISTORY_SIZE + 1)]
+    rereads = device_reads.RecentReads()
+    blocks = [b"%d" % number for number in range(2 * device_reads.HISTORY_SIZE + 1)]
     assert not any(map(rereads.is_reread, blocks))
-    assert rereads.is_reread(blocks[-direct_io.HISTORY_SIZE])
+    assert rereads.is_reread(blocks[-device_reads.HISTORY_SIZE])
     assert not rereads.is_reread(blocks[0])

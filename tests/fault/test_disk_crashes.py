@@ -211,7 +211,7 @@ os.write(1, b"returned")
 
 
 def test_a_new_pack_and_its_name_are_synced(tmp_path: Path) -> None:
-    calls = trace_of(tmp_path, SOME_PUTS.replace("several =", "store.is_packing = True; several ="))
+    calls = trace_of(tmp_path, SOME_PUTS.replace("several =", "store.packs.packing = 3; several ="))
     assert re.search(r"fsync\(\d+<\S*/packs>\) += 0.*fdatasync\(\d+<\S*\.pack>\) += 0", calls, re.DOTALL)
 
 

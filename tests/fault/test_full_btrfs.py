@@ -7,21 +7,13 @@ import pytest
 
 from devtools.harness import loop_disk
 from p2pfs.catalog.catalog import Catalog
-from p2pfs.ledger.storage.reserve import SLICE_BYTES, LedgerReserve
+from p2pfs.ledger.storage.reserved_space import SLICE_BYTES, LedgerReserve
 from tests.contract.deletion import delete
+from tests.fault.small_disk import fill
 from tests.unit.catalog.catalog_records import pin
 from tests.unit.disks.packs.packed_disk import PackedDisk
 
 pytestmark = pytest.mark.trouble
-
-
-def fill(mounted):
-    with (mounted / "ballast").open("ab", buffering=0) as file:
-        for size in (2**20, 4096, 4096):
-            with contextlib.suppress(OSError):
-                while True:
-                    file.write(bytes(size))
-            loop_disk.used(mounted)
 
 
 @pytest.fixture
@@ -45,7 +37,7 @@ def test_removals_free_space(disk, batch, step):
     assert not any(map(disk.store.has, blocks[::step])) and not disk.scrub()
     disk.compact()
     disk.check()
-    assert disk.pack_bytes == len(disk.blocks) * 8400
+    assert len(disk.blocks) * 8400 <= disk.pack_bytes <= len(disk.blocks) * 8450, "a table takes 46 B for each record"
     loop_disk.used(disk.folder)
     disk.put(len(blocks[::step]) // 2, 8350)
 

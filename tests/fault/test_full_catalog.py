@@ -12,7 +12,7 @@ REMOVE = """
 import os, sys
 from pathlib import Path
 from p2pfs.catalog.catalog import Catalog
-from p2pfs.catalog.reserve import reserve_of
+from p2pfs.catalog.reserved_space import reserve_of
 from tests.unit.catalog.catalog_records import pin
 
 folder, left = Path(sys.argv[1]), int(sys.argv[2])

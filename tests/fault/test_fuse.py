@@ -70,7 +70,7 @@ def test_small_blocks_are_on_the_disk_when_they_are_acknowledged(disk: Path) -> 
 
 
 def test_a_pack_and_its_name_are_synced(disk):
-    calls = traced_calls(disk, "store.is_packing = True; store.put_many(blocks)")
+    calls = traced_calls(disk, "store.packs.packing = 3; store.put_many(blocks)")
     assert len(re.findall(r"f(?:data)?sync\(\d+<\S+\.pack>", calls)) == 2
 
 

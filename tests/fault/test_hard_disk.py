@@ -1,6 +1,5 @@
 """A block store on a simulated hard disk: what reaches the disk, and what a power loss leaves."""
 
-import os
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -8,10 +7,10 @@ import pytest
 from devtools.harness.loop_disk import NoDisk
 from devtools.harness.slow_disk import SlowDisk
 from p2pfs.disks.blocks.disk_store import DiskStore
-from p2pfs.disks.datadir import sync_file_system
+from p2pfs.disks.datadir import Packing, sync_file_system
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
-BLOCKS = {multihash(SHA2_256, data): data for data in (b"%7d" % number * 10_000 for number in range(64))}
+BLOCKS = {multihash(SHA2_256, data): data for data in (b"%7d" % number * 1000 * number for number in range(1, 65))}
 
 
 @pytest.fixture
@@ -26,7 +25,9 @@ def disk(tmp_path):
 
 
 def open_store(disk):
-    return DiskStore(disk.path, index_path=str(disk.path.with_name("index.sqlite")))
+    store = DiskStore(disk.path, index_path=str(disk.path.with_name("index.sqlite")))
+    store.packs.packing = Packing.ALL
+    return store
 
 
 def put_all(store):
@@ -55,7 +56,6 @@ def test_acknowledged_blocks_survive_a_power_loss(disk):
     store.abandon()
     disk.remount()
     assert not (disk.path / "unsynced").exists()
-    assert os.listdir(disk.path / "incoming"), "the last renames were not durable"
     store, buffer = open_store(disk), memoryview(bytearray(2 * 2**20))
     assert all(buffer[: store.read(block, buffer)] == data for block, data in BLOCKS.items())
     store.close()

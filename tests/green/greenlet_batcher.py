@@ -161,3 +161,26 @@ def test_timeout_applies_only_without_progress(group: green.Group) -> None:
     assert [one.value for one in greenlets] == [0, 1, 2, 3]
     with pytest.raises(errors.DeadlinePassed, match=r"no answer within 0\.3 s"):
         batcher.submit(4, 0.3)
+
+
+@pytest.mark.parametrize(("min_batch", "sizes"), [(16, [3, 4, 4, 1]), (1, [3, 1, 3, 1, 3, 1])])
+def test_callers_of_slow_batches_do_not_take_turns(group: green.Group, monkeypatch, min_batch, sizes) -> None:
+    def slow(numbers):
+        batches.append(len(numbers))
+        if len(batches) == 1:
+            group.spawn("late", call)
+        green.sleep(0.02)
+        return numbers
+
+    def call():
+        for _ in range(3):
+            batcher.submit(0, 10)
+            green.sleep(0.001)
+
+    monkeypatch.setattr("p2pfs.base.batcher.LINGER_SHARE", 25)
+    monkeypatch.setattr("p2pfs.base.batcher.MAX_LINGER_S", 0.5)
+    batches, batcher = [], Batcher(group, "slow", slow, 100, min_batch=min_batch)
+    for _ in range(3):
+        group.spawn("call", call)
+    assert group.join(30)
+    assert batches == sizes

@@ -35,7 +35,10 @@ def test_concurrent_changes_are_saved_serially(
         snapshot=lambda: [SimpleNamespace(name=it, state="alive") for it in rows], me=SimpleNamespace(fault=""),
         revoked=(),
     )
-    cluster: Any = SimpleNamespace(has_lost_members=False, disk_counts={}, dead_members=list, membership=membership)
+    cluster: Any = SimpleNamespace(
+        has_lost_members=False, disk_counts={}, dead_members=list, membership=membership, changes=green.Signal(),
+        members=lambda: rows, out_after=lambda member: 600.0,
+    )
     node._saver = membership_saver.MembershipSaver(tmp_path, cast(Any, pool), cluster)
     failures: list[BaseException] = []
     group = green.Group("test", lambda name, error: failures.append(error))

@@ -18,19 +18,19 @@ SIZE = 100_000
 
 
 @pytest.mark.parametrize(("case", "expected"), [
-    ("usual", ["LEAVES", "LEAVES"]),
-    ("left out", ["LEAVES", "POUR", "LEAVES", "POUR"]),
-    ("small socket buffer", ["POUR", "POUR"]),
+    ("usual", ["SENDLEAVES", "SENDLEAVES"]),
+    ("left out", ["SENDLEAVES", "SEND", "SENDLEAVES", "SEND"]),
+    ("small socket buffer", ["SEND", "SEND"]),
 ])
 def test_requests_for_two_reads(case: str, expected: list[str]) -> None:
     verbs = []
 
     def send_leaves(ranges: list[Any]) -> list[int]:
-        verbs.append("LEAVES")
+        verbs.append("SENDLEAVES")
         return [0 if case == "left out" else SIZE]
 
     def pour(*args: Any) -> int:
-        verbs.append("POUR")
+        verbs.append("SEND")
         return SIZE
 
     node: Any = SimpleNamespace(

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import socket
 import threading
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -14,7 +17,7 @@ from p2pfs.catalog.pins import Pin
 from p2pfs.config import Config, load
 from p2pfs.daemon import Daemon
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.node.handlers.admin import alerts
+from p2pfs.node import gateway_supervisor
 from p2pfs.node.node import Node
 
 
@@ -45,7 +48,7 @@ def test_reload_does_disk_io_off_the_event_loop(tmp_path: Path, monkeypatch: pyt
         monkeypatch.setattr(os, "fsync", fsync)
         threads.clear()
         secrets.write_text(f"{'2' * 64}\n{'1' * 64}")
-        Daemon(node, config, read, Notifier())._reload()
+        Daemon(node, config, read, Notifier()).reload()
         assert node.identity.clusters != before
         assert len(threads) > 4 and threading.get_ident() not in threads
     finally:
@@ -60,9 +63,9 @@ def test_a_test_alert_waits_for_the_reload_that_is_under_way(tmp_path: Path) -> 
     node.start()
     try:
         daemon = Daemon(node, node.config, lambda: configured("alerts.command=true"), Notifier())
-        green.Group("signal").spawn("reload", daemon._reload)
+        green.Group("signal").spawn("reload", daemon.reload)
         green.sleep(0)
-        assert alerts._test(node.services) == {"command": ""}
+        assert node.subjects.alerts.test(None, None) == {"command": ""}
     finally:
         node.stop()
 
@@ -77,8 +80,8 @@ def test_reload_recounts_low_replica_pins(tmp_path: Path) -> None:
     node = Node(configured(2))
     node.start()
     try:
-        audit, root = node.services.audit, CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
-        replicated_catalog = node.services.replicated_catalog
+        audit, root = node.engine.audit, CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
+        replicated_catalog = node.engine.catalog
         replicated_catalog.publish([Pin(root, "", 1, None, 2, 1, 1, replicated_catalog.stamp(), node.identity.id)])
         for replicas, pins in ((2, 0), (3, 1), (2, 0)):
             node.reload(configured(replicas))
@@ -87,3 +90,32 @@ def test_reload_recounts_low_replica_pins(tmp_path: Path) -> None:
                     green.sleep(0.02)
     finally:
         node.stop()
+
+
+def test_a_new_listener_lowers_the_request_limit_of_a_running_gateway(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def configured(*more: str) -> Config:
+        listeners = [f"{section}.listen=127.0.0.1:0" for section in ("node", "gateway", "s3")]
+        return load(None, [f"node.data_dir={tmp_path}", *listeners, *more], {})
+
+    def start(request: str) -> socket.socket:
+        sock = stack.enter_context(socket.create_connection(("127.0.0.1", urlsplit(node.gateways.http.url).port), 20))
+        sock.sendall(f"{request}Host: localhost\r\n\r\n".encode())
+        return sock
+
+    def status() -> bytes:
+        return start("GET /healthz HTTP/1.1\r\n").recv(12)[-3:]
+
+    monkeypatch.setattr(gateway_supervisor, "control_slots", lambda _: 4)  # two requests each, or one with a third port
+    node = Node(configured())
+    node.start()
+    with contextlib.ExitStack() as stack:
+        stack.callback(node.stop)
+        form = "Content-Type: application/x-www-form-urlencoded\r\nOrigin: http://localhost\r\n"
+        held = start(f"POST /login HTTP/1.1\r\n{form}Content-Length: 9\r\nExpect: 100-continue\r\n")
+        assert held.recv(12).endswith(b"100") and status() == b"200"
+        node.reload(configured("gateway.share_listen=127.0.0.1:0"))
+        with green.deadline(10.0, "a second request is refused"):
+            while status() != b"503":
+                green.sleep(0.05)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from typing import Any
 
 import pytest
 
@@ -15,19 +14,19 @@ MIB = 1024 * 1024
 
 
 class ScriptedNode(NodeClient):
-    def __init__(self, response: dict[str, Any]) -> None:
+    def __init__(self, leaf_bytes: int) -> None:
         super().__init__("/nowhere")
-        self.ledger.rows = lambda **_: response  # type: ignore[method-assign]
+        self.uploads.leaf_bytes = lambda: leaf_bytes  # type: ignore[method-assign]
 
 
 @pytest.mark.parametrize("limit", [MIB, MAX_SMALL])
 def test_the_node_sets_the_size_limit(limit: int) -> None:
-    objects = SmallObjects(ScriptedNode({"leaf_bytes": limit}))
+    objects = SmallObjects(ScriptedNode(limit))
     assert [objects.admits(size) for size in (0, 1, limit, limit + 1)] == [False, True, True, False]
 
 
 def test_uploads_beyond_the_memory_limit_are_streamed() -> None:
-    objects = SmallObjects(ScriptedNode({"leaf_bytes": MIB}))
+    objects = SmallObjects(ScriptedNode(MIB))
     with contextlib.suppress(ConnectionError), contextlib.ExitStack() as uploads:
         for _ in range(MAX_BUFFERED_BYTES // MIB):
             assert objects.admits(MIB)

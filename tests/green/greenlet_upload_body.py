@@ -9,8 +9,8 @@ import socket
 import pytest
 
 from p2pfs import errors, green
-from p2pfs.gateway.common.upload_body import Upload
-from p2pfs.gateway.http import parser, scratch
+from p2pfs.gateway.common.upload_body import UploadBody
+from p2pfs.gateway.http import parser, threads_and_buffers
 from p2pfs.gateway.http.body import Body
 from p2pfs.gateway.s3.payload import Payload
 
@@ -33,7 +33,7 @@ class Link:
     def __init__(self, client: socket.socket, server: socket.socket, group: green.Group) -> None:
         self.client, self.group = client, group
         self.body = body = Body(parser.RequestReader(server), parser.Head("PUT", "/", "1.1", False, HEADERS))
-        self.upload = Upload(body, content=Payload(body, HEADERS))
+        self.upload = UploadBody(body, content=Payload(body, HEADERS))
 
     def read(self, keepalive=bool) -> list[bytes]:
         return [bytes(it) for it in self.upload.chunks(keepalive)]
@@ -46,7 +46,7 @@ def link():
         listener.accept()[0] as server, contextlib.closing(green.Group("test")) as group, green.deadline(60, "it"),
     ):
         yield Link(client, server, group)
-    assert len(scratch._free) == scratch.LARGE_BUFFERS
+    assert len(threads_and_buffers._free) == threads_and_buffers.LARGE_BUFFERS
 
 
 def test_small_chunks_are_forwarded_in_large_pieces(link: Link) -> None:
@@ -68,11 +68,11 @@ def test_tiny_chunks_that_have_arrived_are_not_waited_for(link: Link, monkeypatc
 def test_an_upload_goes_on_without_large_buffers(link: Link) -> None:
     link.group.spawn("send", link.client.sendall, SENT)
     with contextlib.ExitStack() as others:
-        for _ in range(scratch.LARGE_BUFFERS):
-            others.enter_context(scratch.scratch(1 << 20))
+        for _ in range(threads_and_buffers.LARGE_BUFFERS):
+            others.enter_context(threads_and_buffers.scratch(1 << 20))
         pieces = link.read()
     assert b"".join(pieces) == CONTENT
-    assert max(map(len, pieces)) == scratch.SMALL_BYTES
+    assert max(map(len, pieces)) == threads_and_buffers.SMALL_BYTES
 
 
 def test_no_buffer_is_held_while_the_client_is_waited_for(link: Link, monkeypatch) -> None:
@@ -81,11 +81,11 @@ def test_no_buffer_is_held_while_the_client_is_waited_for(link: Link, monkeypatc
 
     def send_more() -> None:
         start = len(free) * 70_001
-        free.append(len(scratch._free))
+        free.append(len(threads_and_buffers._free))
         link.client.sendall(SENT[start : start + 70_001])
 
     assert b"".join(link.read(send_more)) == CONTENT
-    assert set(free) == {scratch.LARGE_BUFFERS}
+    assert set(free) == {threads_and_buffers.LARGE_BUFFERS}
 
 
 def test_a_client_that_always_has_a_little_is_kept_alive(link: Link, monkeypatch) -> None:
@@ -121,7 +121,7 @@ def test_small_chunks_of_an_unknown_total_are_gathered(link: Link) -> None:
         link.client.close()
 
     link.body._started -= 3600
-    link.upload = Upload(link.body)
+    link.upload = UploadBody(link.body)
     link.group.spawn("send", trickle)
     assert b"".join(pieces := link.read()) == b"x" * 20
     assert len(pieces) <= 2

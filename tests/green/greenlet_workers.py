@@ -12,13 +12,12 @@ from unittest import mock
 import pytest
 
 from p2pfs import errors, green
+from p2pfs.formats.json_records import encode
 from p2pfs.formats.problems import Problem
 from p2pfs.net.server import Server
 from p2pfs.node import gateway_child
-from p2pfs.node.gateway_process import GatewaySupervisor
+from p2pfs.node.gateway_supervisor import GatewaySupervisor
 from p2pfs.node.node import Node
-from p2pfs.node.status.local_problems import own_problems
-from p2pfs.node.status.report import status_report
 from p2pfs.worker import Worker
 from tests.green.own_node import new_node, until
 
@@ -31,7 +30,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 
 def rows(node: Node) -> dict[str, dict[str, Any]]:
-    listed = status_report(node.services)["workers"]
+    listed = encode(node.subjects.reports.status_report())["workers"]
     by_name = {row["name"]: row for row in listed}
     assert len(by_name) == len(listed), "a name is used twice"
     return by_name
@@ -46,9 +45,9 @@ def test_a_worker_starts_and_stops_its_loops_and_parts() -> None:
     worker.start()
     until(lambda: len(steps) >= 2)
     assert steps == ["part", "whole"]
-    assert [it.describe()["state"] for it in (worker, part)] == ["running", "running"]
+    assert [it.describe().state for it in (worker, part)] == ["running", "running"]
     worker.stop()
-    assert [it.describe()["state"] for it in (worker, part)] == ["off", "off"]
+    assert [it.describe().state for it in (worker, part)] == ["off", "off"]
 
 
 def test_no_request_is_served_before_the_workers_have_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,8 +74,8 @@ def test_status_lists_every_worker_with_its_progress(node: Node) -> None:
     assert {"audit", "repair", "stripe-audit", "stripe-repair"} <= listed.keys(), "parts are listed too"
     assert {name for name, row in listed.items() if row["state"] != "running"} <= {"gateway", "s3", "share", "website"}
     assert listed["website"]["state"] == "off"
-    node.services.scrub.run_now()
-    assert node.services.scrub.describe()["progress"] == "0 of 4096 shards"
+    node.subjects.scrub.run_now()
+    assert node.subjects.scrub.describe().progress == "0 of 4096 shards"
 
 
 def test_a_failing_worker_is_reported_until_it_recovers(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -90,24 +89,26 @@ def test_a_failing_worker_is_reported_until_it_recovers(node: Node, monkeypatch:
         return 60.0
 
     monkeypatch.setattr(green, "RECOVERY_S", 600.0)
-    node.services.traffic._group.loop("broken", step)
+    node.subjects.traffic._group.loop("broken", step)
     until(lambda: not failures)
     assert {name: (row["state"], row["last_error"]) for name, row in rows(node).items() if row["errors"]} == {
         "traffic": ("failing", "third"),
     }
     assert [name for name, row in rows(node).items() if row["state"] == "failing"] == ["traffic"]
-    assert any(it.text.startswith("worker traffic/broken of") for it in own_problems(node.services))
+    assert any(
+        it.text.startswith("worker traffic/broken of") for it in node.subjects.health.local_problems.own_problems()
+    )
     monkeypatch.setattr(green, "RECOVERY_S", 0.0)
-    until(lambda: node.services.traffic.describe()["state"] == "running")
+    until(lambda: node.subjects.traffic.describe().state == "running")
     assert rows(node)["traffic"]["errors"] == 3
 
 
 def test_the_problems_of_every_worker_are_the_nodes(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    for worker in node.services.workers:
+    for worker in node.subjects.workers:
         with monkeypatch.context() as patch:
             problem = Problem("at-risk", f"{worker.name} is in trouble")
             patch.setattr(worker, "problems", [problem].copy)
-            assert problem in own_problems(node.services)
+            assert problem in node.subjects.health.local_problems.own_problems()
 
 
 def test_the_order_of_stopping_holds_even_if_every_step_fails(
@@ -135,13 +136,13 @@ def test_the_order_of_stopping_holds_even_if_every_step_fails(
         *([user, "ledger"] for user in ("scrub", "master-keys", "lifecycle", "events")),
     ):
         assert [name for name in stopped if name in order] == order
-    assert {it.describe()["state"] for it in node.services.workers} == {"off"}
+    assert {it.describe().state for it in node.subjects.workers} == {"off"}
     new_node(tmp_path).stop()  # the data directory is unlocked
 
 
 def test_a_node_that_lacks_the_key_of_its_environment_is_not_healthy(node: Node) -> None:
-    node.services.is_provisioning = True
-    assert "has not created the access key" in str(status_report(node.services)["problems"])
+    node.provisioning.is_key_replaced = lambda *_: False
+    assert "has not created the access key" in str(encode(node.subjects.reports.status_report())["problems"])
 
 
 def test_ending_a_gateway_can_be_repeated_after_an_interruption(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -44,7 +44,7 @@ pytestmark = pytest.mark.trouble
         marks=pytest.mark.skipif(not HAS_SHA, reason=NO_SHA),
     ),
     pytest.param(
-        "p2pfs.formats.ipld._lanes", [], ["tests/unit/formats/ipld/test_lanes.py", "-k", "not hashlib"],
+        "p2pfs.formats.ipld._lanes", [], ["tests/unit/formats/ipld/test_multibuffer_hashes.py", "-k", "not hashlib"],
         marks=pytest.mark.skipif(not HAS_AVX2, reason=NO_AVX2),
     ),
 ], ids=["tls", "sha256", "lanes"])

@@ -6,8 +6,8 @@ import random
 from collections.abc import Callable
 
 from p2pfs import green
-from p2pfs.content.intake import BytesSource
 from p2pfs.net.pacing.hold_timeout import CHECK_S, STEP_S
+from p2pfs.transfers.intake import BytesSource
 
 
 class Trickle(BytesSource):

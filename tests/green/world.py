@@ -13,16 +13,15 @@ from typing import Any, TypeVar, cast
 from p2pfs import errors, green, metrics
 from p2pfs.catalog.tail_writer import TailWriter
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.handshake import Caller
-from p2pfs.cluster.peer_client import PeerClient, SmallBlock
+from p2pfs.cluster.peer_client import Caller, Outgoing, PeerClient
 from p2pfs.cluster.peer_registry import Peers
 from p2pfs.cluster.swim.member import Member
-from p2pfs.cluster.swim.membership import Membership, SwimTiming
+from p2pfs.cluster.swim.membership import Membership
+from p2pfs.cluster.swim.table import SwimTiming
+from p2pfs.config.options import RepairSection
 from p2pfs.content.fetch_block import Fetcher
-from p2pfs.content.intake import Intake
 from p2pfs.content.replicate import Replicator
 from p2pfs.content.stripes.components import StripeStore
-from p2pfs.disks.blocks.store_interface import PutResult
 from p2pfs.disks.buffers import BufferPool
 from p2pfs.disks.datadir import prepare_data_dir
 from p2pfs.disks.layout import INDEX, TEMP
@@ -31,11 +30,13 @@ from p2pfs.disks.set.disk_set import DiskSet
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.ledger.rows import Row
-from p2pfs.ledger.storage.reader import DroppedContent, LedgerUsage, WriteResult
+from p2pfs.ledger.storage.reader import DroppedContent, LedgerUsage
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.pacing.spool import Spool, SpoolLimits
-from p2pfs.protocol.wire import MAX_SMALL
+from p2pfs.protocol.block_verbs import NO_DISK, PutOutcome, ReadMode
+from p2pfs.protocol.wire import MAX_SMALL, decode_body
 from p2pfs.repair.gc_roots import GcRoots
+from p2pfs.transfers.intake import Intake
 from tests.contract.memory_store import MemoryStore
 
 T = TypeVar("T")
@@ -68,7 +69,20 @@ class ScriptedPeer(PeerClient):
         if self.refuses:
             raise self.refuses
 
-    def get_block(self, cid: CID, into: memoryview, verify: bool = False) -> int:
+    def get_blocks(self, mode: ReadMode, cids: Sequence[CID], into: Sequence[memoryview] = ()) -> list[memoryview]:
+        """Call the method for the mode, which a test can replace alone."""
+        if mode == "small":
+            return self.get_small(cids)
+        lengths = self.get_run(list(zip(cids, into, strict=True))) if mode == "run" else [self.get_block(*cids, *into)]
+        return [view[:length] for view, length in zip(into, lengths, strict=True)]
+
+    def put_blocks(self, blocks: Sequence[Outgoing]) -> list[PutOutcome]:
+        if blocks[0].earlier is not None:
+            return self.place_run(blocks)
+        self.messages += len(blocks) > 1 or len(blocks[0].content) <= MAX_SMALL
+        return [(NO_DISK, self.put_block(it.cid, memoryview(it.content))) for it in blocks]
+
+    def get_block(self, cid: CID, into: memoryview) -> int:
         return self._transfer(metrics.BLOCKS_FETCHED, 1, lambda _: self._get(cid, into))
 
     def call(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
@@ -90,16 +104,11 @@ class ScriptedPeer(PeerClient):
         self.blocks[cid.multihash] = bytes(data)
         return 1 if is_new else None
 
-    def put_blocks(self, blocks: list[SmallBlock]) -> list[PutResult]:
-        self.messages += 1
-        return [self.put_block(cid, memoryview(data)) for cid, data in blocks]
-
-    def get_blocks(self, cids: list[CID]) -> dict[CID, memoryview]:
+    def get_small(self, cids: Sequence[CID]) -> list[memoryview]:
         self._respond()
         self.messages += 1
-        present = {cid: self.blocks[cid.multihash] for cid in cids if cid.multihash in self.blocks}
-        present = {cid: data for cid, data in present.items() if len(data) <= MAX_SMALL}
-        return {cid: memoryview(bytes(len(data)) if self.lies else data) for cid, data in present.items()}
+        found = [data if len(data := self.blocks.get(cid.multihash, b"")) <= MAX_SMALL else b"" for cid in cids]
+        return [memoryview(bytes(len(data)) if self.lies else data) for data in found]
 
     def have(self, mode: str, cids: list[CID]) -> list[bool]:
         self._respond()
@@ -139,9 +148,9 @@ class ScriptedCluster:
         self.peers = {member.id: ScriptedPeer(member) for member in others}
         peers = Peers(Caller("me", "me", "0"), no_connection)
         peers._peers.update(self.peers)
-        self.cluster = Cluster(membership, peers, 600.0)
+        self.cluster = Cluster(membership, peers, RepairSection)
         self.cluster.changed()
-        self.local = LocalStore(MemoryStore(), 2)
+        self.local = LocalStore(MemoryStore(), 2, lambda block: None)
         self.buffers = BufferPool("test", 16 * MIB)
         self.paced = BufferPool("paced", 4 * MIB)
         self.spool = Spool(SpoolLimits(), self.local.run)
@@ -154,7 +163,7 @@ class ScriptedCluster:
         for name in (TEMP, INDEX):
             (folder / name).mkdir(exist_ok=True)
         disks = DiskSet(str(folder), self.local.store, "me")
-        return StripeStore(self.local, disks, self.cluster, self.fetcher, folder, lambda: None)
+        return StripeStore(self.local, disks, self.cluster, self.fetcher, folder, lambda: None, lambda root: [])
 
     def intake(self, ingest: Any = None) -> Intake:
         return Intake(self.paced, self.spool, ingest)
@@ -187,7 +196,6 @@ def ignore_token(cid: CID, id: str, token: int) -> None:
 class EmptyLedger:
     """An empty ledger: no bucket holds anything."""
 
-    on_change: Callable[[WriteResult], None]
     generation = complete_up_to = 0
     applied = SimpleNamespace(seq=0)
 
@@ -221,3 +229,9 @@ def fake_clock(now_ms: Callable[[], int]) -> Any:
 def no_tail() -> TailWriter:
     """Return that of a node without data disks."""
     return TailWriter(bool, lambda *_: None)
+
+
+def scripted(respond):
+    """Return a `PeerClient.call` whose response has the body that `respond` returns."""
+    connection = SimpleNamespace(call=lambda verb, *_: decode_body(verb.response, respond()))
+    return lambda pool, use, wait_s=None: use(connection)

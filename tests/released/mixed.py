@@ -44,7 +44,7 @@ def own_cli(node: Node, *args: str, input: str = "") -> str:
 
 def keep_way_back(node: Node) -> None:
     """Give a new node the format of an upgraded one, which older versions can open."""
-    node.data_dir.mkdir()
+    node.data_dir.mkdir(parents=True)
     (node.data_dir / "format").write_text("1\n")
 
 
@@ -78,17 +78,17 @@ class MixedCluster(Cluster):
             wait_until(functools.partial(knows_three, node), WAIT_S, f"{node.name} knows of three voters")
 
     def voters(self, node: Node) -> set[str]:
-        """Return the voters' node ids according to `node`. Call it only once a ledger exists, or FOUND obtains a
-        promise.
+        """Return the voters' node ids according to `node`. Call it only once a ledger exists, or BOOTSTRAP obtains
+        a promise.
         """
-        return {voter.partition("/")[0] for voter in json.loads(self._request(node, "FOUND"))["voters"]}
+        return {voter.partition("/")[0] for voter in json.loads(self._request(node, "BOOTSTRAP"))["voters"]}
 
     def leader(self) -> Node:
-        """Wait for a leader and return it. Old nodes respond to NEWEST only as the leader; new ones relay it."""
+        """Wait for a leader and return it. Old nodes give a read index only as the leader; new ones relay it."""
         def find() -> Node | None:
             for node in self.running():
                 with contextlib.suppress(errors.Unreachable):
-                    self._request(node, "NEWEST", 0)
+                    self._request(node, "READINDEX", 0)
                     with Client(str(node.control)) as client:
                         if "p2pfs_raft_is_leader 0" not in client.metrics():
                             return node

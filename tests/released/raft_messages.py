@@ -8,10 +8,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from p2pfs.ledger import proposer, raft_membership
 from p2pfs.ledger.raft.bootstrap import BootstrapReply
 from p2pfs.ledger.raft.messages import from_wire, to_wire
-from p2pfs.ledger.rows import Txn
+from p2pfs.ledger.verbs import Learner, LedgerUpdate, Outcomes, Proposal, ReadIndex
 from p2pfs.protocol import wire
 
 VERBS = ("KEEP", "LEARN", "NEWEST", "ENTER", "FOUND")
@@ -26,21 +25,24 @@ class Codec(NamedTuple):
 
 def _format_update(fields: tuple[Any, ...]) -> bytes:
     """Encode a LEARN response from a plain tuple, since e02f8ee has no class for it."""
-    return raft_membership.format_update(raft_membership.LedgerUpdate(*fields))
+    return LedgerUpdate(*fields).to_body()
+
+
+def _parse_learner(body: bytes) -> dict[str, Any]:
+    """Return the fields that were sent, as the parser has understood them. It would add the later ones."""
+    fields = wire.parse_json(wire.decode_body(Learner, body).to_body(), dict)
+    return {name: fields[name] for name in wire.parse_json(body, dict)}
 
 
 CODECS = {
     "KEEP request": Codec(from_wire, to_wire),
     "KEEP answer": Codec(from_wire, to_wire),
-    "LEARN request": Codec(lambda body: wire.parse_json(body, dict), wire.dump_json),
-    "LEARN answer": Codec(lambda body: tuple(raft_membership.parse_update(body))[:4], _format_update),
-    "NEWEST answer": Codec(proposer.parse_newest, lambda newest: proposer.format_newest(*newest)),
-    "ENTER request": Codec(
-        lambda body: [Txn.from_wire(row) for row in wire.parse_json(body, list)],
-        lambda changes: wire.dump_json([change.to_wire() for change in changes]),
-    ),
-    "ENTER answer": Codec(proposer.parse_outcomes, wire.dump_json),
-    "FOUND answer": Codec(lambda body: wire.decode_body(BootstrapReply, body), lambda it: wire.dump_json(it._asdict())),
+    "LEARN request": Codec(_parse_learner, wire.dump_json),
+    "LEARN answer": Codec(lambda body: tuple(LedgerUpdate.from_body(body))[:4], _format_update),
+    "NEWEST answer": Codec(lambda body: tuple(ReadIndex.from_body(body)), lambda it: ReadIndex(*it).to_body()),
+    "ENTER request": Codec(Proposal.from_body, Proposal.to_body),
+    "ENTER answer": Codec(Outcomes.from_body, Outcomes.to_body),
+    "FOUND answer": Codec(lambda body: wire.decode_body(BootstrapReply, body), wire.encode_body),
 }
 
 

@@ -13,7 +13,6 @@ from raft_messages import CODECS, VERBS, meaning
 
 from p2pfs import daemon
 from p2pfs.net.client_connection import Connection
-from p2pfs.setup import command
 
 request = Connection.request
 
@@ -29,4 +28,4 @@ def tapped(self, name, *args, body=None, **options):
 
 
 Connection.request = tapped
-sys.exit(command.main(sys.argv[1:], daemon.USAGE, daemon.main))
+sys.exit(daemon.main(sys.argv[1:]))

@@ -1,17 +1,18 @@
-"""A data directory of e02f8ee takes disks in place, and that version then refuses the directories it would damage."""
+"""Disks are added to, and upgraded in, the directories of old versions. Those then refuse what they would damage."""
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
 
-from devtools.harness.checkout import checkout, is_in_history
+from devtools.harness.checkout import VERSION_0_9, checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
-from p2pfs import errors
+from p2pfs import Client, errors
 from tests.cluster.trouble.lost_data_dir import add_disks, blocks, pins, store
-from tests.released.mixed import WAIT_S, s3, use
+from tests.released.mixed import WAIT_S, own_cli, s3, use
 
 RELEASE = "e02f8ee"
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_in_history(RELEASE), reason=f"git has no commit {RELEASE}")]
@@ -63,3 +64,40 @@ def test_disks_are_added_in_place_and_prevent_a_downgrade(tmp_path: Path, has_bu
         check_refused(node, disks[0], "has blocks and no file 'format'")
         use(node, None)
         check_refused(node, disks[0], "is a disk")
+
+
+def test_disks_of_0_9_append_large_blocks_only_after_the_command(tmp_path: Path) -> None:
+    def run(release: Path | None) -> None:
+        assert node.stop() == 0
+        use(node, release)
+        node.start()
+        store_and_check()
+
+    def store_and_check() -> None:
+        (path := tmp_path / f"file{len(contents)}").write_bytes(content := os.urandom(3_000_000))
+        own_cli(node, "store", str(path))
+        contents[path.name] = content
+        with Client(node.control) as client:
+            assert all(b"".join(client.read(name)) == it for name, it in contents.items())
+
+    def block_files() -> int:
+        return sum(len([*it.glob("blocks/*/*")]) for it in disks)
+
+    tree, contents = checkout(VERSION_0_9, tmp_path / "tree"), {}
+    (node,) = cluster = Cluster(tmp_path, 1, cluster__replicas="2")
+    disks = add_disks(node, 2)
+    use(node, tree)
+    with cluster:
+        store_and_check()
+        run(None)
+        assert "disk upgrade" in node.cli("doctor", check=False).stdout
+        run(tree)
+        assert block_files() == 3 * 3 * 2
+        run(None)
+        node.cli("disk", "upgrade")
+        store_and_check()
+        assert block_files() == 4 * 3 * 2
+        assert node.stop() == 0
+        use(node, tree)
+        check_refused(node, node.data_dir, "newer p2pfs (format 43")
+        assert all('"version": 3' in (it / "disk.json").read_text() for it in disks)

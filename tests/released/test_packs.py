@@ -34,8 +34,8 @@ def test_the_way_back_ends_with_the_command(tmp_path):
         assert node.stop() == 0
 
         use(node, old)
-        assert node.start(wait=False).process.wait(WAIT_S) and "written by a newer p2pfs (format 11" in node.log()
+        assert node.start(wait=False).process.wait(WAIT_S) and "written by a newer p2pfs (format 43" in node.log()
         shutil.rmtree(node.data_dir)
         (tmp_path / "backup").rename(node.data_dir)
         node.start(wait=False)
-        wait_until(lambda: "written by a newer p2pfs (disk format 2)" in node.log(), WAIT_S, "the disk is refused")
+        wait_until(lambda: "written by a newer p2pfs (disk format 3)" in node.log(), WAIT_S, "the disk is refused")

@@ -1,11 +1,12 @@
 """What programs got from a release, they still get: exit codes and nested JSON fields.
 
-The same session runs with the release's node and commands, and with those of this tree.
+The same session runs with the release's node and commands, with those of this tree, and with one of each.
 """
 
 from __future__ import annotations
 
 import json
+import random
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -17,6 +18,7 @@ import pytest
 from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import ROOT, clean_environment
 from devtools.harness.s3 import make_key
+from p2pfs import Client
 from tests.released.mixed import WAIT_S, MixedCluster, s3
 
 RELEASE = "fb999b7c"
@@ -43,8 +45,8 @@ def fields(value: Any, path: str = "") -> Iterator[str]:
         yield from fields(item, f"{path}[]")
 
 
-def session(tree: Path, folder: Path) -> set[str]:
-    """Return the exit code and the fields of each command."""
+def session(tree: Path, folder: Path, node_tree: Path | None = None) -> set[str]:
+    """Return the exit code and the fields of each command of `tree`, which by default runs the node too."""
     (folder / "tree").mkdir(parents=True)
     (folder / "tree" / "file").write_bytes(b"content")
     found = set()
@@ -60,7 +62,7 @@ def session(tree: Path, folder: Path) -> set[str]:
         found.add(f"{command}: exits with {done.returncode}")
         found.update(f"{command}: {it}" for line in done.stdout.splitlines() for it in fields(json.loads(line)))
 
-    cluster = MixedCluster(folder, 1, tree)
+    cluster = MixedCluster(folder, 1, node_tree or tree)
     (node,) = cluster
     node.options |= {"cluster.replicas": "1", "cluster.write_quorum": "1"}
     with cluster:
@@ -74,11 +76,66 @@ def session(tree: Path, folder: Path) -> set[str]:
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory: pytest.TempPathFactory) -> set[str]:
+def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
     if not is_in_history(RELEASE):
         pytest.skip(f"git has no commit {RELEASE}")
-    return session(checkout(RELEASE, tmp_path_factory.mktemp("release") / "tree"), tmp_path_factory.mktemp("old"))
+    return checkout(RELEASE, tmp_path_factory.mktemp("release") / "tree")
+
+
+@pytest.fixture(scope="module")
+def released(release: Path, tmp_path_factory: pytest.TempPathFactory) -> set[str]:
+    return session(release, tmp_path_factory.mktemp("old"))
+
+
+def test_an_update_fetches_whole_leaves_from_a_node_of_the_release(release: Path, tmp_path: Path) -> None:
+    old, leaf_bytes = random.Random(0).randbytes(3 << 20), 1 << 20
+    (tmp_path / "copy").write_bytes(old)
+    (tmp_path / "file").write_bytes(new := bytes(8) + old[8:])
+    cluster = MixedCluster(tmp_path, 1, release)
+    (node,) = cluster
+    node.options |= {"cluster.replicas": "1", "cluster.write_quorum": "1"}
+    with cluster:
+        node.cli("store", str(tmp_path / "file"))
+        node.cli("grant", "--role=read", "--expires=1h", f"--output={tmp_path / 'tls'}", "tester")
+        with Client(node.address, tls_dir=tmp_path / "tls") as remote:
+            assert remote.get("file", tmp_path / "copy", update=True).fetched_bytes == leaf_bytes
+    assert (tmp_path / "copy").read_bytes() == new
 
 
 def test_commands_keep_their_exit_codes_and_fields(released: set[str], tmp_path: Path) -> None:
     assert not (lost := sorted(released - session(ROOT, tmp_path))), "\n".join(lost)
+
+
+def test_the_commands_of_the_release_work_with_this_node(release: Path, released: set[str], tmp_path: Path) -> None:
+    lost = released - session(release, tmp_path, ROOT)
+    assert lost <= {"s3 import backup: exits with 0"}  # it skips some rows of this node's export
+
+
+def test_these_commands_work_with_a_node_of_the_release(release: Path, released: set[str], tmp_path: Path) -> None:
+    lost = released - session(ROOT, tmp_path, release)
+    assert lost <= {"s3 export --metadata-only backup: exits with 0"}  # it warns that the pins are missing
+
+
+@pytest.mark.parametrize("is_client_old", [True, False])
+def test_share_links_work_across_releases(release: Path, tmp_path: Path, is_client_old: bool) -> None:
+    client, server = (release, ROOT) if is_client_old else (ROOT, release)
+    (tmp_path / "tree/sub").mkdir(parents=True)
+    files = {"empty": b"", "sub/small": b"small", "large": bytes(range(256)) * 5000}
+    for name, data in files.items():
+        (tmp_path / "tree" / name).write_bytes(data)
+
+    def cli(*words: str) -> bytes:
+        command = [sys.executable, str(client / "bin/p2pfs-cli"), f"--node={node.control}", "--json", *words]
+        environment = clean_environment() | {"PYTHONPATH": str(client), "XDG_CACHE_HOME": str(tmp_path / "cache")}
+        return subprocess.check_output(command, cwd=tmp_path, env=environment, timeout=WAIT_S)
+
+    cluster = MixedCluster(tmp_path, 1, server)
+    (node,) = cluster
+    node.options |= {"cluster.replicas": "1", "cluster.write_quorum": "1", "gateway.listen": "127.0.0.1:0"}
+    with cluster:
+        cli("store", "--name=tree", "tree")
+        cli("get", link := json.loads(cli("share", "tree"))["url"], "got")
+        if not is_client_old:
+            (tmp_path / "got/large").write_bytes(files["large"][:-1])
+            assert json.loads(cli("get", "--update", link, "got"))["same"] == 2
+    assert {name: (tmp_path / "got" / name).read_bytes() for name in files} == files

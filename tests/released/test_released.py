@@ -19,13 +19,15 @@ import pytest
 from devtools.harness.cluster import CLI, Node, free_port, run, wait_until
 from devtools.harness.s3 import S3Client
 from p2pfs import Client
+from p2pfs.admin.status_verbs import Explanation, Peer, Placement, Status
 from p2pfs.catalog.pins import Pin
-from p2pfs.client import Stored, answers, reports
-from p2pfs.cluster.handshake import parse_hello
-from p2pfs.cluster.swim.member import gossip_from_wire
+from p2pfs.client import Stored
+from p2pfs.cluster.verbs import Table
 from p2pfs.formats.json_records import decode
+from p2pfs.health.verbs import NodeHealth
 from p2pfs.net import tls
-from p2pfs.node.status.health import NodeHealth
+from p2pfs.pins.verbs import Entry, ExportEnd, FetchEnd, ReadEnd, Repinned, Stat, Unpinned
+from p2pfs.protocol.hello import Hello
 from p2pfs.protocol.wire import decode_body
 from tests.released.record import PARTS
 from tests.released.talk import NodeSession, content, differences
@@ -47,17 +49,17 @@ def parser_for(shape: type[Any]) -> Callable[[Any], object]:
 
 
 READERS: dict[str, tuple[Callable[[Any], object] | None, Callable[[Any], object] | None]] = {
-    "HELLO": (None, lambda response: parse_hello(json.dumps(response).encode())),
+    "HELLO": (None, parser_for(Hello)),
     "HEALTH": (None, lambda response: decode_body(NodeHealth, json.dumps(response).encode())),
-    "PING": (None, gossip_from_wire), "MEMBERS": (None, gossip_from_wire), "BUCKET": (each(Pin.from_wire), None),
-    "READ": (None, parser_for(answers.ReadEnd)), "LIST": (each(parser_for(answers.Entry)), None),
-    "STAT": (None, parser_for(answers.Stat)),
-    "EXPLAIN": (each(parser_for(answers.Placement)), parser_for(answers.Explanation)),
-    "EXPORT": (None, parser_for(answers.ExportEnd)),
-    "FETCH": (None, parser_for(answers.FetchEnd)), "STORE": (None, parser_for(Stored)),
-    "UNPIN": (None, parser_for(answers.Unpinned)),
-    "RESTORE": (None, parser_for(answers.Repinned)), "PEERS": (each(parser_for(answers.Peer)), None),
-    "STATUS": (None, parser_for(reports.Status)),
+    "PING": (None, parser_for(Table)), "MEMBERS": (None, parser_for(Table)), "BUCKET": (each(Pin.from_wire), None),
+    "READ": (None, parser_for(ReadEnd)), "LIST": (each(parser_for(Entry)), None),
+    "STAT": (None, parser_for(Stat)),
+    "EXPLAIN": (each(parser_for(Placement)), parser_for(Explanation)),
+    "EXPORT": (None, parser_for(ExportEnd)),
+    "FETCH": (None, parser_for(FetchEnd)), "STORE": (None, parser_for(Stored)),
+    "UNPIN": (None, parser_for(Unpinned)),
+    "RESTORE": (None, parser_for(Repinned)), "PEERS": (each(parser_for(Peer)), None),
+    "STATUS": (None, parser_for(Status)),
 }
 """For each verb, the parsers of the response's parts and of its final body."""
 

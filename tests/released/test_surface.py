@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.client.reports import Problem
+from p2pfs.admin.status_verbs import ListedProblem
 from tests.released.surface import RECORDED, breaking_changes, surface
 
 
@@ -27,6 +27,6 @@ def test_breaking_changes_are_described(before: str, now: str, message: str | No
 
 
 def test_nested_fields_are_watched(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delitem(Problem.__annotations__, "text")
+    monkeypatch.delitem(ListedProblem.__annotations__, "text")
     lost = "\n".join(breaking_changes(RECORDED.read_text().splitlines(), surface()))
     assert "result Client.status return has no problems.text any more" in lost

@@ -11,7 +11,7 @@ from devtools.harness.cluster import wait_until
 from devtools.harness.mirror import NAME, Site
 from p2pfs import Client
 from tests.cluster.files.local_files import files, make, mode
-from tests.released.mixed import MixedCluster, use
+from tests.released.mixed import MixedCluster, keep_way_back, use
 
 RELEASE = "fb999b7c"
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_in_history(RELEASE), reason=f"git has no commit {RELEASE}")]
@@ -56,6 +56,7 @@ def test_a_downgrade_keeps_the_pins(tmp_path: Path) -> None:
     node, old = cluster[0], cluster[0].program.parents[1]
     node.options |= {"cluster.replicas": "1", "cluster.write_quorum": "1"}
     use(node, None)
+    keep_way_back(node)
     with cluster, Client(node.control) as client:
         client.store(make(tmp_path / "tree", "a"), exclude=".env")
         node.stop()
@@ -66,6 +67,7 @@ def test_a_downgrade_keeps_the_pins(tmp_path: Path) -> None:
 
 def test_a_promotion_brings_no_notes_to_an_older_member(tmp_path: Path) -> None:
     mirror, tree = Site(tmp_path / "mirror", 2), make(tmp_path / "tree", "a", ".env")
+    keep_way_back(mirror.cluster[1])
     with Site(tmp_path / "source") as source, mirror:
         source.client.store(tree, exclude=".env")
         mirror.follow(source)

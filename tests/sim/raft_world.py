@@ -16,21 +16,12 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from p2pfs.ledger.raft.bootstrap import refetch_state
+from p2pfs.ledger.raft.effects import LogWrite, NotLeader, RaftStep
 from p2pfs.ledger.raft.fork_detection import last_common
-from p2pfs.ledger.raft.log import EPOCH_TERMS
+from p2pfs.ledger.raft.leader import RaftTiming
+from p2pfs.ledger.raft.log import EPOCH_TERMS, AppliedState, LogEntry, PersistentState, SnapshotChunk
 from p2pfs.ledger.raft.messages import AppendEntries, Message
-from p2pfs.ledger.raft.state_machine import (
-    AppliedState,
-    LogEntry,
-    LogWrite,
-    NotLeader,
-    PersistentState,
-    Position,
-    Raft,
-    RaftStep,
-    RaftTiming,
-    SnapshotChunk,
-)
+from p2pfs.ledger.raft.state_machine import Position, Raft
 from p2pfs.ledger.raft.voter_selection import VoterCandidate, next_voters
 
 TICK_S = 0.1
@@ -296,10 +287,12 @@ class SimNode:
         self.raft.all_reachable = all(node.down_since is None for node in members)
         if self.raft.is_leader:
             known = [
-                VoterCandidate(raft_ids[node.name], node.name, self.world.now - (node.down_since or self.world.now))
+                VoterCandidate(
+                    raft_ids[node.name], node.name, self.world.now - (node.down_since or self.world.now), OUT_AFTER_S
+                )
                 for node in members if not raft_ids[node.name].endswith("/")
             ]
-            self.execute(self.raft.change_voters(self.now_s, next_voters(self.raft.voters, known, OUT_AFTER_S)))
+            self.execute(self.raft.change_voters(self.now_s, next_voters(self.raft.voters, known)))
             for other in self.world.leaders:
                 self.world.send(other, self, partial(self._compare_history, other.raft.applied))
         elif self.raft.needs_catch_up:

@@ -11,7 +11,9 @@ import random
 from collections.abc import Callable, Iterable
 from itertools import count
 
-from p2pfs.cluster.swim.membership import TICK_S, Member, MemberChange, Membership, SwimTiming
+from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.swim.membership import TICK_S, Membership
+from p2pfs.cluster.swim.table import MemberChange, SwimTiming
 
 Reply = tuple[Member, list[Member]]
 BROADCAST_ROWS = 32

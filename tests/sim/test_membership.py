@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs.cluster.swim.membership import SwimTiming
+from p2pfs.cluster.swim.table import SwimTiming
 from tests.sim.swim_world import SwimNode, SwimWorld
 
 
@@ -216,12 +216,12 @@ def test_draining_reaches_everybody_and_outlives_suspicion() -> None:
     nodes[1].membership.drain()
     world.run(3)
     for node in nodes:
-        owners = {candidate.id for candidate in node.membership.placement_candidates(world.now, 600)}
+        owners = {candidate.id for candidate in node.membership.placement_candidates(world.now, lambda _: 600)}
         assert owners == set(world.nodes) - {"n0001"}
     world.kill(nodes[1])
     world.run(2)
     for node in nodes:
-        owners = {candidate.id for candidate in node.membership.placement_candidates(world.now, 600)}
+        owners = {candidate.id for candidate in node.membership.placement_candidates(world.now, lambda _: 600)}
         assert owners == set(world.nodes) - {"n0001"}
 
 

@@ -310,7 +310,7 @@ def run_quorum_loss(seed: int) -> int:
     faults = FaultInjector(world, rng)
     world.run(2)
     for _ in range(15):
-        if rng.random() < 0.3:
+        if rng.random() < 0.4:
             faults.destroy()
         if rng.random() < 0.7:
             faults.next()

@@ -14,8 +14,7 @@ import pytest
 from p2pfs.content.stripes.leaf_planner import Grouping
 from p2pfs.content.stripes.reuse import StripeReuse
 from p2pfs.content.stripes.rules.placement import place
-from p2pfs.formats.ipld.chunker import Chunker
-from p2pfs.formats.ipld.import_profile import MIB, Profile
+from p2pfs.formats.ipld.import_profile import MIB, Chunker, Profile
 from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.formats.stripes.stripe import Stripe

@@ -13,9 +13,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from devtools.write_configuration import to_markdown
 from p2pfs import config as configuration
 from p2pfs import errors
-from p2pfs.cluster.swim.membership import SwimTiming
+from p2pfs.cluster.swim.table import SwimTiming
 from p2pfs.config import (
     ALL_OPTIONS,
     Config,
@@ -25,7 +26,6 @@ from p2pfs.config import (
     new_secret,
     override_warnings,
     to_ini,
-    to_markdown,
 )
 
 ROOT = Path(__file__).parents[2]

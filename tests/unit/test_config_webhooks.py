@@ -9,10 +9,10 @@ import pytest
 
 from devtools.harness.webhook import receiving
 from p2pfs import errors
+from p2pfs.admin.alerts import Targets
 from p2pfs.config import Config, load, merge_reloadable, override_warnings, to_ini
 from p2pfs.config.webhooks import ALERT_WEBHOOKS
-from p2pfs.node.alerts.delivery import Targets
-from p2pfs.setup import minio_webhooks
+from p2pfs.setup import minio_variables
 from p2pfs.setup.restore_config import RestoredConfig
 
 TOKEN = "very-secret"
@@ -68,10 +68,10 @@ def test_minios_variables(tmp_path: Path) -> None:
         "ENABLE": '"on"', "ENDPOINT": "http://a/b,c", "ENABLE_OFF": "off", "ENDPOINT_OFF": "http://off",
         "ENABLE_My_hook": "on", "ENDPOINT_My_hook": "https://b", "AUTH_TOKEN_My_hook": TOKEN,
     }.items()}
-    assert not minio_webhooks.pop_webhooks(environ | {"P2PFS_S3_WEBHOOKS": ""})
+    assert not minio_variables.pop_webhooks(environ | {"P2PFS_S3_WEBHOOKS": ""})
     with pytest.raises(errors.ConfigError, match="MINIO_NOTIFY_WEBHOOK_ENDPOINT_NEW"):
-        minio_webhooks.pop_webhooks(environ | {"MINIO_NOTIFY_WEBHOOK_ENABLE_NEW": "on"})
-    minio_webhooks.configure(minio_webhooks.pop_webhooks(environ), str(tmp_path), environ)
+        minio_variables.pop_webhooks(environ | {"MINIO_NOTIFY_WEBHOOK_ENABLE_NEW": "on"})
+    minio_variables.configure_webhooks(minio_variables.pop_webhooks(environ), str(tmp_path), environ)
     config = load(environ=environ)
     assert [it[:2] for it in config.s3.webhooks] == [("_", "http://a/b%2Cc"), ("My_hook", "https://b")]
     assert [(it.name, config.token_of(it)) for it in config.s3.webhooks if it.token_file] == [("My_hook", TOKEN)]

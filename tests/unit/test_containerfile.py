@@ -96,13 +96,13 @@ def test_outside_the_image_variables_are_saved(tmp_path: Path, monkeypatch: pyte
 
 
 def test_node_becomes_ready_once_space_is_freed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    node = mock.Mock(**{"services.s3_gateway.url": ""})
+    node = mock.Mock(**{"gateways.s3.url": ""})
     monkeypatch.setattr(os, "environ", dict(IMAGE_ENV))
     monkeypatch.setattr(daemon.green, "sleep", lambda seconds: None)
     monkeypatch.setattr(daemon, "_run", lambda path, overrides, on_ready, _: on_ready(node))
     monkeypatch.setattr(s3_quickstart, "provision", mock.Mock(side_effect=[errors.NoSpace("the disk is full"), None]))
     daemon._run_for_s3(str(tmp_path), [])
-    assert node.services.is_provisioning is False
+    assert node.provisioning.is_key_replaced is None
 
 
 def test_data_of_minio_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -151,8 +151,8 @@ from p2pfs.base.systemd import Notifier
 
 class Node:
     address, control_path, identity = "here:1", "/run/x", SimpleNamespace(id="me")
-    services = SimpleNamespace(raft_node=SimpleNamespace(prepare_stop=lambda: print("hand over", flush=True)))
-    services.reloading = green.Semaphore()
+    engine = SimpleNamespace(raft_node=SimpleNamespace(prepare_stop=lambda: print("hand over", flush=True)))
+    reloading = green.Semaphore()
     over = green.Event()
     def start(self): pass
     def wait(self):

@@ -93,5 +93,5 @@ def test_status_imports_no_other_command(tmp_path: Path) -> None:
     assert len(set(map(load, COMMANDS))) == len(COMMANDS)
     command = [sys.executable, "-X", "importtime", ROOT / "bin/p2pfs-cli", f"--node={tmp_path}/none", "status"]
     imported = set(subprocess.run(command, capture_output=True, text=True, check=False).stderr.split())
-    assert "p2pfs.client.reports" in imported
+    assert "p2pfs.admin.status_verbs" in imported
     assert not imported & {"p2pfs.cli.commands.upload", "p2pfs.formats.ipld.dag", "dataclasses", "ssl"}

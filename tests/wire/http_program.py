@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.gateway.http import parser, streaming, server, threads
+from p2pfs.gateway.http import parser, streaming, server
 from p2pfs.net.pacing import receiving, sending
+from p2pfs.gateway.http.threads_and_buffers import SPOOL
 
 MIB = 1024 * 1024
 BLOCK = bytes(range(256)) * 4096
@@ -72,7 +73,7 @@ def application(environ: dict[str, Any], start_response: Any) -> Any:
 
 
 parser.HEAD_S = 1.0
-threads.SPOOL.limits = threads.SPOOL.limits._replace(memory=8 * MIB, directory=tempfile.gettempdir(), disk=1024 * MIB)
+SPOOL.limits = SPOOL.limits._replace(memory=8 * MIB, directory=tempfile.gettempdir(), disk=1024 * MIB)
 listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
 http_server = server.HttpServer(listener, application)
 http_server.start()

@@ -9,8 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.net.framed_socket import Stream, TimeLimits
+from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Server, Session
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.protocol import rights, wire
 from p2pfs.protocol.rights import Right
@@ -133,13 +134,14 @@ def test_unread_records_are_not_parsed_as_requests() -> None:
 
 @pytest.mark.parametrize(("kind", "allowed"), [
     ("guest", "JOIN"), ("read", READING), ("store", STORING), ("admin", ALL), ("mirror", "FOLLOW PULL"),
-    ("local", f"{ALL} FETCH POUR POURHEAD READPLAIN POURPLAIN ADMIT ROWS CHANGE UPLOAD WRITE OBJECTS LEAVES SIGNER "
-              "BROWSE REPIN UNPINS KIT LOGOUT"),
+    ("local", f"{ALL} FETCH SEND READPLAIN VERIFYTOKEN ROWS CHANGE UPLOAD WRITEOBJECTS READOBJECTS SENDLEAVES "
+              "KEYSECRET ABOUT BROWSE REPIN UNPINS KIT LOGOUT"),
     ("member", f"{ALL} {BETWEEN_MEMBERS}"),
 ])
 def test_authorization_of_every_verb_and_role(kind: str, allowed: str) -> None:
-    words = {"mode": "check", "cid": "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"}
+    words = {"cid": "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"}
     for verb in wire.VERBS.values():
+        words["mode"] = "run" if verb.name == "GETBLOCKS" else "check"
         sent = request(verb.name, *(words.get(name, "1") for name, _ in verb.args))
         kinds = replies(serve(PEERS[kind], sent + (request("END") if verb.streams_in else b"")))
         expected = REFUSED.get(verb.name, "OK") if verb.name in allowed.split() else "FORBIDDEN"

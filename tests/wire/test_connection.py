@@ -20,8 +20,9 @@ from p2pfs import errors
 from p2pfs.net import certificates, listen, tls
 from p2pfs.net import server as server_module
 from p2pfs.net.client_connection import Connection, connect
-from p2pfs.net.framed_socket import Stream, TimeLimits
+from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Session
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol import wire
 from p2pfs.protocol.wire import Line
 from tests.sockets import (

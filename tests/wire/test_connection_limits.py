@@ -205,7 +205,7 @@ def test_message_rate_limit_is_per_member(
         session.body()
         session.reply(bytes(40_000))
 
-    node.server.handlers.update(PIN=respond, PUTS=respond, PING=respond, NEWEST=respond)
+    node.server.handlers.update(PIN=respond, PUTS=respond, PING=respond, READINDEX=respond)
     greedy, member = issue_tls_files(tmp_path / "greedy"), issue_tls_files(tmp_path / "friend")
     with contextlib.closing(open_checked(node, greedy)) as one, contextlib.closing(open_checked(node, member)) as other:
         for _ in range(5):
@@ -224,10 +224,10 @@ def test_message_rate_limit_is_per_member(
         one.request("PING", body=b"")
         assert len(pauses) == 2, "nor do others, or its own probes, wait"
         for _ in range(400):
-            one.request("NEWEST", 0)
+            one.request("READINDEX", 0)
         assert len(pauses) == 2, "Raft has its own, higher limit"
         for _ in range(100):
-            one.request("NEWEST", 0)
+            one.request("READINDEX", 0)
         assert len(pauses) > 2
 
 

@@ -9,7 +9,6 @@ import json
 import time
 import types
 from collections.abc import Callable, Iterator
-from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -19,11 +18,14 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from p2pfs import config, errors
 from p2pfs.access.invitations import Invitations
+from p2pfs.access.joining import JoinHandlers
 from p2pfs.net import certificates, tls
 from p2pfs.net.client_connection import Connection, connect
+from p2pfs.net.handler_session import handlers_of
 from p2pfs.net.server import Session
-from p2pfs.node.handlers.access import join
 from p2pfs.protocol import wire
+from p2pfs.protocol.arguments import MODE
+from p2pfs.protocol.block_verbs import GETBLOCKS
 from p2pfs.protocol.invitation import InvitationToken, format_token, parse_token, server_name
 from p2pfs.protocol.rights import Right
 from p2pfs.protocol.wire import Line
@@ -50,20 +52,18 @@ class InvitingNode(NamedTuple):
     running: RunningServer
     invitations: Invitations
     clock: Clock
-    services: Any
+    joining: Any
 
     def invite(self, *, is_once: bool = False, cluster: str = CLUSTER) -> str:
         return self.invitations.invite(self.running.address, cluster, 3600.0, is_once)[0]
 
 
-def fake_services(invitations: Invitations, name: str, secret: str = SECRET) -> Any:
-    """Return the parts of a node's services that JOIN uses."""
+def join_handlers(invitations: Invitations, name: str, secret: str = SECRET) -> JoinHandlers:
     me = types.SimpleNamespace(id=name, addresses=("10.0.0.1:4801",))
     cluster = types.SimpleNamespace(membership=types.SimpleNamespace(me=me), members=list)
-    return types.SimpleNamespace(
-        invitations=invitations, cluster=cluster, config=config.load(None, [f"cluster.secret={secret}"], {}),
-        local=types.SimpleNamespace(run=lambda job, *args: job(*args)),
-    )
+    settings = config.load(None, [f"cluster.secret={secret}"], {})
+    local = types.SimpleNamespace(run=lambda job, *args: job(*args))
+    return JoinHandlers(lambda: settings, None, local, cluster, invitations)
 
 
 @contextlib.contextmanager
@@ -72,12 +72,12 @@ def hosting(folder: Path, secret: str = SECRET) -> Iterator[InvitingNode]:
     (folder / "identity.pem").write_bytes(Path(node.key).read_bytes())
     clock = Clock()
     invitations = Invitations(folder, clock)
-    services = fake_services(invitations, node.id, secret)
+    joining = join_handlers(invitations, node.id, secret)
     handlers: dict[str, Callable[[Session, Line], None]] = {
-        **dict.fromkeys(wire.VERBS, reached), "JOIN": partial(join.join, services),
+        **dict.fromkeys(wire.VERBS, reached), "JOIN": handlers_of(joining)["JOIN"],
     }
     with running(folder, handlers, node=node, invited=invitations.context) as started:
-        yield InvitingNode(started, invitations, clock, services)
+        yield InvitingNode(started, invitations, clock, joining)
 
 
 def reached(session: Session, line: Line) -> None:
@@ -125,7 +125,7 @@ def test_secrets_are_not_shown_or_logged(host: InvitingNode, caplog: pytest.LogC
 def test_a_guest_may_join_and_nothing_else(host: InvitingNode, name: str) -> None:
     verb = wire.VERBS[name]
     words = {"number": "0", "number or -": "-", "CID": "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq",
-             "check|renew|count": "check"}
+             MODE.name: "check", GETBLOCKS.args[0][1].name: "run"}
     length = [] if verb.max_body is None else ["0"]
     line = " ".join([name, *(words.get(kind.name, "x") for _, kind in verb.args), *length])
     with contextlib.closing(connect_guest(host.invite())) as connection:
@@ -189,7 +189,7 @@ def test_token_is_claimed_before_secret_is_sent(host: InvitingNode, monkeypatch:
     text = host.invite(is_once=True)
     claimed: list[bool] = []
 
-    def check_claimed(services: Any) -> dict[str, object]:
+    def check_claimed(joining: Any) -> dict[str, object]:
         fresh = Invitations(host.invitations._folder.parent, host.clock)
         fresh.load([CLUSTER])
         try:
@@ -198,7 +198,7 @@ def test_token_is_claimed_before_secret_is_sent(host: InvitingNode, monkeypatch:
             claimed.append(True)
         raise errors.NoSpace("and here it dies")
 
-    monkeypatch.setattr(join, "join_config", check_claimed)
+    monkeypatch.setattr(JoinHandlers, "join_config", check_claimed)
     with pytest.raises(errors.NoSpace):
         request_join(parse_token(text), "b")
     assert claimed == [True]
@@ -306,7 +306,8 @@ def test_token_holder_cannot_impersonate_cluster(tmp_path: Path) -> None:
 def test_join_during_secret_rotation(host: InvitingNode) -> None:
     token = parse_token(host.invite())
     both = (config.Secret("c" * 64), config.Secret(SECRET))
-    host.services.config = dataclasses.replace(host.services.config, secrets=both)
+    rotated = dataclasses.replace(host.joining.config(), secrets=both)
+    host.joining.config = lambda: rotated
     assert request_join(token, "b").secrets == ["c" * 64, SECRET]
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.cluster.handshake import Caller
+from p2pfs.cluster.peer_client import Caller
 from p2pfs.cluster.peer_registry import Peers
 from p2pfs.cluster.swim.member import Member
 from p2pfs.net import tls

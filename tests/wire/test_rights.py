@@ -21,6 +21,7 @@ from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.net.server import Server, Session
 from p2pfs.protocol import arguments, wire
+from p2pfs.protocol.block_verbs import GETBLOCKS
 from p2pfs.protocol.wire import Line
 from tests.sockets import RunningServer, issue_tls_files, running, spawn
 from tests.wire.verb_groups import ALL, BETWEEN_MEMBERS, READING, STORING
@@ -29,7 +30,7 @@ ALLOWED_VERBS = {"read": READING, "store": STORING, "admin": ALL, "": f"{ALL} {B
 """The allowed verbs by role, with "" for a member. They are listed explicitly, so that a change to the table shows."""
 SAMPLE_ARGS: dict[arguments.ArgType, Any] = {
     arguments.INT: 1, arguments.OPTIONAL_INT: None, arguments.TEXT: "x", arguments.MODE: "check",
-    arguments.CID_WORD: CID(0x55, b"\x12\x20" + bytes(32)),
+    arguments.CID_WORD: CID(0x55, b"\x12\x20" + bytes(32)), GETBLOCKS.args[0][1]: "run",
 }
 
 

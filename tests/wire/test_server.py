@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 import socket
 import ssl
@@ -19,12 +18,14 @@ import pytest
 
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
+from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.net import tls
 from p2pfs.net.client_connection import Connection, connect, split_address
-from p2pfs.net.framed_socket import MAX_DESCRIPTORS, TimeLimits
+from p2pfs.net.framed_socket import MAX_DESCRIPTORS
+from p2pfs.net.handler_session import handlers_of
 from p2pfs.net.server import Server, Session
-from p2pfs.node.handlers.peers import membership
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol import wire
 from p2pfs.protocol.wire import Line
 from tests.sockets import SHORT, RunningServer, Signal, Task, issue_tls_files, read_all, running, spawn
@@ -552,10 +553,11 @@ def test_drain_does_not_wait_for_reverse_dialled_connection(node: RunningServer,
         return False
 
     peer = SimpleNamespace(reverse=SimpleNamespace(offer=offer))
-    services = cast(Any, SimpleNamespace(cluster=SimpleNamespace(peer=lambda id: peer)))
-    node.server.handlers["LEND"] = functools.partial(membership.reverse_dial, services)
+    cluster = cast(Any, Cluster.__new__(Cluster))
+    cluster.peer = lambda id: peer
+    node.server.handlers.update(handlers_of(cluster))
     with contextlib.closing(node.member(tmp_path / "m")) as dialler:
-        answer = Task(dialler.request, "LEND")
+        answer = Task(dialler.request, "REVERSE")
         started.wait()
         began = time.monotonic()
         node.server.drain(10.0)

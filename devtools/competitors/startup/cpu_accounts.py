@@ -20,7 +20,7 @@ POOLS = (
     ("p2pfs.store.disks.disk_queue", "DiskQueue", "submit"),  # in 0.9.0
 )
 _INSTANCE = re.compile(r"[-/:. ](node-|[0-9]|[a-z0-9]{30}).*")
-_HANDLER = re.compile(r"/handlers/(?!verb_table)|/gateway/http/streaming")
+_HANDLER = re.compile(r"/handlers/(?!verb_table)|/p2pfs/(pins|admin)/|/block_server|/gateway/http/streaming")
 
 
 class Accounts:

@@ -22,7 +22,7 @@ from p2pfs.buckets.rows import BUCKET, OBJECT, VERSION
 from p2pfs.ledger.raft.messages import MAX_BODY_BYTES
 from p2pfs.ledger.rows import ABSENT, Row, RowKey, Txn, value_of, weight
 from p2pfs.ledger.storage.reader import LedgerReader
-from p2pfs.ledger.storage.rules import Batch, Summary, Trigger
+from p2pfs.ledger.storage.transaction_hooks import Batch, Summary, Trigger
 
 SLOTS = 2**20
 FULL_DISK_BACKLOG = 1000

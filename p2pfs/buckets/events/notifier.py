@@ -9,22 +9,25 @@ from __future__ import annotations
 import contextlib
 import functools
 import logging
+import time
 from array import array
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from p2pfs import errors, green, metrics
 from p2pfs.buckets.events import event_outbox
+from p2pfs.buckets.events.event_messages import QueuedEvent
 from p2pfs.buckets.events.event_outbox import BACKLOGS
-from p2pfs.buckets.events.webhook_sender import Pending, Sent, WebhookSender
 from p2pfs.buckets.rows import BUCKET
 from p2pfs.config import Config
+from p2pfs.config.webhooks import DISCARD, Webhook
 from p2pfs.disks.age_clock import since_boot_s
 from p2pfs.formats.problems import Advice, Problem
 from p2pfs.ledger.bulk import all_rows
-from p2pfs.ledger.proposer import Outcome, Proposer, check_outcome
+from p2pfs.ledger.proposer import Proposer, check_outcome
 from p2pfs.ledger.raft_node import RaftNode
-from p2pfs.ledger.rows import Row, Txn
+from p2pfs.ledger.rows import Outcome, Row, Txn
 from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.worker import Worker
 
@@ -35,7 +38,7 @@ TICK_S = 0.5
 REPORT_AFTER = 3
 """The number of failed attempts that makes a webhook a problem."""
 RULES_CHECK_S = 10.0
-Senders = dict[str, WebhookSender]
+Senders = dict[str, "WebhookSender"]
 
 
 def prepare_senders(config: Config) -> Senders:
@@ -61,7 +64,7 @@ class Notifier(Worker):
         """The webhooks that rules name. It is only kept current while `_problems` needs it."""
         self._dropped = {target: backlog.dropped for target, backlog in raft_node.watched(BACKLOGS).items()}
         self._add_loop("events", self._wake_workers, wakes_on=[raft_node.changes])
-        self._add_loop("event-checks", self._check)
+        self._add_loop("event-checks", self._check, wakes_on=[raft_node.changes])
 
     def configure(self, senders: Senders) -> None:
         """Use these webhooks from the next request on."""
@@ -158,7 +161,7 @@ class Notifier(Worker):
 
     # --- reports -------------------------------------------------------------------------------------
 
-    def _check(self) -> float:
+    def _check(self) -> green.Pause:
         backlogs = self._raft_node.watched(BACKLOGS)
         for target, backlog in backlogs.items():
             if (count := backlog.dropped - self._dropped.get(target, 0)) > 0 and self._raft_node.raft.is_leader:
@@ -167,7 +170,7 @@ class Notifier(Worker):
         if backlogs.keys() - self._senders.keys():
             with contextlib.suppress(errors.Unready):
                 self._in_rules = self._raft_node.read(_targets_in_rules)
-        return RULES_CHECK_S
+        return RULES_CHECK_S if backlogs else green.Idle(RULES_CHECK_S)
 
     def problems(self) -> list[Problem]:
         """Return what keeps events from their webhooks. Does not block."""
@@ -308,3 +311,95 @@ class DeliverySchedule:
             self._retry_backoff.delay(now_s)
         elif not sent.delivered:
             self._retry_backoff.due_s = now_s + LINGER_S  # reading held events must not keep the node busy
+
+
+# --- sending -------------------------------------------------------------------------------------------
+# Sends pages of events to one webhook, over several connections but in order for each key.
+
+if TYPE_CHECKING:
+    from p2pfs.net.webhook_client import WebhookClient
+
+CONNECTIONS = 4
+PAGE_S = 1.0
+"""No request starts later than this into a page, so that a slow webhook's progress is recorded too."""
+
+
+class Pending:
+    """An event that waits in the ledger."""
+
+    def __init__(self, row: Row) -> None:
+        self.row = row
+        self.event = QueuedEvent.parse(row.value or "")
+        self.key = hash((self.event.bucket, self.event.key))
+        """Events with the same one are sent in order."""
+
+
+@dataclass
+class Sent:
+    """What became of a page."""
+
+    delivered: list[Pending]
+    reason: str = ""
+    """Why an event failed, if any did."""
+    is_unreachable: bool = False
+    """A request got no response."""
+
+
+class WebhookSender:
+    """The connections to one webhook, for one greenlet at a time."""
+
+    def __init__(self, webhook: Webhook, config: Config) -> None:
+        """This reads certificates, so call it in a native thread. Raises ConfigError."""
+        self.is_discarding = webhook.url == DISCARD
+        self._timeout_s = config.s3.webhook_timeout
+        self._clients: list[WebhookClient] = []
+        if not self.is_discarding:
+            from p2pfs.net import webhook_client  # most nodes never need an HTTP client
+
+            context = webhook_client.tls_context(webhook.ca_file) if webhook.url.lower().startswith("https:") else None
+            self._clients = [
+                webhook_client.WebhookClient(webhook.url, config.token_of(webhook), context, self._timeout_s)
+                for _ in range(CONNECTIONS)
+            ]
+            self._timeout_s += webhook_client.BODY_S  # a late body must not undo the status
+
+    def send(self, page: Sequence[Pending], held: set[int], may_send: Callable[[], bool]) -> Sent:
+        """Send the events whose keys are not `held`, while `may_send` allows it. Adds the keys that fail to `held`."""
+        if self.is_discarding:
+            return Sent(list(page) if may_send() else [])
+        from p2pfs.net.webhook_client import NotAccepted
+
+        queues: dict[WebhookClient, list[Pending]] = {}
+        for it in page:
+            queues.setdefault(self._clients[it.key % CONNECTIONS], []).append(it)
+        sent = Sent([])
+        end = time.monotonic() + PAGE_S
+
+        def send_queue(client: WebhookClient) -> None:
+            for it in queues[client]:
+                if it.key in held:
+                    continue
+                if time.monotonic() > end or not may_send():
+                    return
+                try:
+                    with green.deadline(self._timeout_s, "the request"):
+                        client.post(it.event.message(_iso_time))
+                    sent.delivered.append(it)
+                except (errors.Unreachable, errors.DeadlinePassed) as error:
+                    held.add(it.key)
+                    sent.reason = str(error)
+                    if not isinstance(error, NotAccepted):
+                        sent.is_unreachable = True
+                        return
+
+        green.run_all("webhook", [functools.partial(send_queue, client) for client in queues])
+        return sent
+
+    def close(self) -> None:
+        """Close the connections. They open again when needed."""
+        for client in self._clients:
+            client.close()
+
+
+def _iso_time(at_ms: int) -> str:
+    return f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(at_ms // 1000))}.{at_ms % 1000:03d}Z"

@@ -9,50 +9,19 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.buckets.master_keys import key_text, master_key_file
 from p2pfs.buckets.master_keys.key_text import Key
+from p2pfs.buckets.master_keys.verbs import KEYRING, KeyringRequest, KeyringState
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.config import Config
 from p2pfs.disks.local_store import LocalStore
-from p2pfs.protocol import wire
 
 log = logging.getLogger(__name__)
 
 PEER_TIMEOUT_S = 5.0
-
-
-def _parse_keys(text: object) -> list[Key]:
-    parsed = key_text.parse(str(text).encode("ascii", "replace"))
-    if not parsed.is_intact:
-        raise errors.ProtocolError("keys is not a valid text of master keys")
-    return parsed.keys
-
-
-Keys = Annotated[Any, _parse_keys]
-"""A field with a list of keys, which is sent as their text."""
-
-
-class KeyringState(NamedTuple):
-    """A member's response to KEYRING."""
-
-    saved: list[str]
-    """The fingerprints of the keys in its file."""
-    keys: Keys
-    """The keys that were asked for, as far as it has them."""
-    path: str = ""
-    error: str = ""
-    """Why it cannot write its file, if so."""
-    file_system: str = ""
-    shared_with: tuple[str, ...] = ()
-    """Its folders of blocks that are on the same file system as the file."""
-
-    def to_wire(self) -> bytes:
-        """Encode as a JSON object."""
-        return wire.dump_json(self._asdict() | {"keys": key_text.encode(self.keys).decode()})
 
 
 class Keyring:
@@ -113,33 +82,35 @@ class Keyring:
     def fetch(self, fingerprints: Iterable[str]) -> None:
         """Get those of these keys that this node lacks from the members that have them."""
         if wanted := sorted(set(fingerprints) - self.keys.keys()):
-            states = self.ask_peers({"want": wanted}).values()
-            if found := [key for state in states for key in state.keys if key.fingerprint in wanted]:
+            states = self.ask_peers(KeyringRequest(want=tuple(wanted))).values()
+            sent = (key for it in states for key in key_text.parse(it.keys.encode("ascii", "replace")).keys)
+            if found := [key for key in sent if key.fingerprint in wanted]:
                 self.save(found)
 
     def share(self, keys: Collection[Key] = ()) -> dict[str, KeyringState]:
         """Save keys on every member. Return the state of each one that responds, by id, including this node."""
         own = self.handle(keys, ())
-        return {self._cluster.id: own, **self.ask_peers({"keys": key_text.encode(keys).decode()})}
+        return {self._cluster.id: own, **self.ask_peers(KeyringRequest(_text_of(keys)))}
 
     def handle(self, added: Collection[Key], wanted: Collection[str]) -> KeyringState:
         """Respond to KEYRING: save the keys that were sent, and return those that are wanted."""
         if wanted and not added:  # without the disk, which may hang
-            return KeyringState([], [self.keys[it] for it in wanted if it in self.keys])
+            return KeyringState([], _text_of([self.keys[it] for it in wanted if it in self.keys]))
         self.save(added)
         file_system, shared = self._placement()
-        return KeyringState(self._saved, [], str(self.path), self.error, file_system, tuple(shared))
+        return KeyringState(self._saved, _text_of([]), str(self.path), self.error, file_system, tuple(shared))
 
     def _placement(self) -> tuple[str, list[str]]:
         config = self.config()
         return self.local.run(master_key_file.placement, self.path, config.storage.disks or [config.node.data_dir])
 
-    def ask_peers(self, request: dict[str, Any]) -> dict[str, KeyringState]:
+    def ask_peers(self, request: KeyringRequest) -> dict[str, KeyringState]:
         """Send KEYRING to the other members, and return their responses by id."""
-        body = wire.dump_json(request)
-
         def ask(peer: PeerClient) -> KeyringState:
-            response = peer.call("bulk", lambda it: it.request("KEYRING", body=body), PEER_TIMEOUT_S)
-            return wire.decode_body(KeyringState, response)
+            return peer.call("bulk", lambda it: it.call(KEYRING, request), PEER_TIMEOUT_S)
 
         return self._cluster.ask_peers(ask, PEER_TIMEOUT_S).results  # the callers report the members that are missing
+
+
+def _text_of(keys: Collection[Key]) -> str:
+    return key_text.encode(keys).decode()

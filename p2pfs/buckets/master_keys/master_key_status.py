@@ -7,11 +7,10 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from p2pfs import errors
 from p2pfs.buckets.master_keys.key_text import Key
-from p2pfs.buckets.master_keys.keyring import KeyringState
 from p2pfs.buckets.master_keys.master_keys import RESTORE_ADVICE, MasterKeys, Use
 from p2pfs.buckets.master_keys.registry import Registry, Version
-from p2pfs.disks.disk_report import printable_text
-from p2pfs.formats.problems import KIT_ADVICE, Advice, Problem
+from p2pfs.buckets.master_keys.verbs import KeyringRequest, KeyringState, KeyWarning
+from p2pfs.formats.problems import KIT_ADVICE, Advice, Problem, printable_text
 
 MAX_NAMED = 3
 VOLATILE_FS = ("tmpfs", "ramfs", "overlay")
@@ -79,7 +78,7 @@ def _unsaved_keys(keys: MasterKeys, in_use: Sequence[Version], uses: Mapping[str
 def keys_needed_here(keys: MasterKeys, copies: int) -> str:
     """Name the keys that this node has and fewer than `copies` of the other members have saved; "" if there are none.
 
-    Queries the peers. Those that drain do not count.
+    Queries the peers. Those that drain do not count, nor do optional ones, unless there are too few others.
     """
     if not keys.keyring.keys:
         return ""
@@ -87,12 +86,15 @@ def keys_needed_here(keys: MasterKeys, copies: int) -> str:
         held = [it for it in keys.registry().kept() if it.fingerprint in keys.keyring.keys]
     except errors.Unready:  # the ledger is being replaced, so any of them may be in use
         held = [Version(fingerprint, it.name, it.version, 0) for fingerprint, it in keys.keyring.keys.items()]
-    staying = {it.id for it in keys.cluster.members() if not it.drains}
-    states = {id: state for id, state in keys.keyring.ask_peers({}).items() if id in staying}
+    cluster = keys.cluster
+    others = [it for it in cluster.members() if not it.drains and it.id != cluster.id]
+    essential = [it for it in others if not cluster.is_optional(it)]
+    staying = {it.id for it in (essential if len(essential) >= copies else others)}
+    states = {id: state for id, state in keys.keyring.ask_peers(KeyringRequest()).items() if id in staying}
     return _labels([it for it in held if len(holders(it, states)) < copies])
 
 
-def cluster_warnings(keys: MasterKeys) -> list[dict[str, str]]:
+def cluster_warnings(keys: MasterKeys) -> list[KeyWarning]:
     """Like `warnings`, after asking the members; none if there are no keys, or the ledger is not readable now."""
     with contextlib.suppress(errors.Unready):
         if (registry := keys.registry()).in_use():
@@ -100,34 +102,34 @@ def cluster_warnings(keys: MasterKeys) -> list[dict[str, str]]:
     return []
 
 
-def warnings(keys: MasterKeys, registry: Registry, states: Mapping[str, KeyringState]) -> Iterator[dict[str, str]]:
-    """Yield what endangers the keys, as `node`, `what` and `do`. `states` has the members that responded."""
+def warnings(keys: MasterKeys, registry: Registry, states: Mapping[str, KeyringState]) -> Iterator[KeyWarning]:
+    """Yield what endangers the keys. `states` has the members that responded."""
     versions, cluster = registry.in_use(), keys.cluster
     if unexported := [it for it in versions if not it.is_exported]:
-        yield {
-            "node": "", "what": f"the master key {_labels(unexported)} was never exported, and no kit recovers it",
-            "do": "run `p2pfs-cli recovery-kit FILE`, and keep the file apart from the disks and their backups",
-        }
-    if rare := [it for it in versions if len(holders(it, states)) <= cluster.size // 2]:
-        yield {
-            "node": "", "what": f"the master key {_labels(rare)} is saved on too few of the members that respond",
-            "do": RESTORE_ADVICE,
-        }
+        yield KeyWarning(
+            "", f"the master key {_labels(unexported)} was never exported, and no kit recovers it",
+            "run `p2pfs-cli recovery-kit FILE`, and keep the file apart from the disks and their backups",
+        )
+    if rare := [it for it in versions if len(holders(it, states)) <= len(cluster.essential_members()) // 2]:
+        yield KeyWarning(
+            "", f"the master key {_labels(rare)} is saved on too few of the members that respond",
+            RESTORE_ADVICE,
+        )
     for id, state in sorted(states.items()) if versions else ():
         if state.file_system in VOLATILE_FS and not state.shared_with:
-            yield {
-                "node": cluster.name_of(id),
-                "what": f"its master keys ({state.path}) are on {state.file_system}, which may not survive a restart",
-                "do": "mount a volume there, and copy the file to it",
-            }
+            yield KeyWarning(
+                cluster.name_of(id),
+                f"its master keys ({state.path}) are on {state.file_system}, which may not survive a restart",
+                "mount a volume there, and copy the file to it",
+            )
         elif state.shared_with:
-            yield {
-                "node": cluster.name_of(id),
-                "what": f"its master keys ({state.path}) are on the same file system as its blocks "
-                        f"({state.shared_with[0]}), so whoever gets that disk can decrypt them",
-                "do": "set [s3] master_key_file to a file on another disk (p2pfs-cli manual encryption), "
-                      "restart, and rotate",
-            }
+            yield KeyWarning(
+                cluster.name_of(id),
+                f"its master keys ({state.path}) are on the same file system as its blocks "
+                f"({state.shared_with[0]}), so whoever gets that disk can decrypt them",
+                "set [s3] master_key_file to a file on another disk (p2pfs-cli manual encryption), "
+                "restart, and rotate",
+            )
 
 
 def holders(version: Version, states: Mapping[str, KeyringState]) -> list[str]:

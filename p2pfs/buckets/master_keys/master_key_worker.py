@@ -181,7 +181,10 @@ class MasterKeyWorker(Worker):
         due = [it for it in registry.kept() if it.removed_at and erase_time_s(self._keys, it) <= now_s]
         if not due:
             return
-        self._ledger.check_collectable()  # a member that is away may have rows that this ledger lacks
+        # Another member may have rows that this ledger lacks. Unlike space, an erasure can wait for a dead one.
+        if dead := self._keys.cluster.missing_members():
+            raise errors.Unready(f"no master key is erased while members are dead: {', '.join(it.name for it in dead)}")
+        self._ledger.check_collectable()
         uses = find_uses(self._keys)
         for version in due:
             if self._keys.change(functools.partial(_settled, version, uses)):

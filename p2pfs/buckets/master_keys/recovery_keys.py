@@ -11,11 +11,11 @@ from pathlib import Path
 from p2pfs.buckets.master_keys import master_key_file
 from p2pfs.buckets.master_keys.escrow import kit_digest, recovery_key
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
-from p2pfs.cluster import fallback_secret
 from p2pfs.config import Config, new_secret
 from p2pfs.disks.datadir import disk_errors, write_atomically
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.ledger.storage.raft_storage import require_mounted
+from p2pfs.metadata_copy.disk_copy import OWN_SECRET
 
 SECRET_FILE = "recovery-secret"
 _SECRET = re.compile(rb"[!-~]{32,}")
@@ -41,7 +41,7 @@ def recovery_secrets(config: Config) -> list[bytes]:
     """
     secrets, secret_file = configured_secrets(config), config.cluster.tls_key or config.cluster.secret_file
     with contextlib.suppress(OSError):  # it may have become the cluster's, to keep the access keys
-        on_disks = (config.node.data_dir / fallback_secret.SECRET_FILE).read_bytes().strip()
+        on_disks = (config.node.data_dir / OWN_SECRET).read_bytes().strip()
         secrets = [it for it in secrets if it != on_disks]
     own = own_secret_path(config)
     if secrets and (secret_file is None or _nearness(secret_file, config) <= _nearness(own, config)):

@@ -10,7 +10,8 @@ from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural, size, utc_date
 
 if TYPE_CHECKING:
-    from p2pfs.client.backup.results import Merged, RowResult
+    from p2pfs.client.backup.results import Merged
+    from p2pfs.restore.verbs import RowResult
 
 
 def export_buckets(call: Invocation) -> int:
@@ -118,7 +119,7 @@ def _show(call: Invocation, row: RowResult) -> None:
 
 
 def _summarize(call: Invocation, result: Merged) -> None:
-    from p2pfs.backup.ledger_merge import OUTCOMES
+    from p2pfs.restore.ledger_merge import OUTCOMES
 
     counts = [f"{getattr(result, outcome)} {outcome}" for outcome in OUTCOMES if getattr(result, outcome)]
     call.output.result(jsonable(result), ", ".join(counts) or "nothing to do")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from p2pfs import units
-from p2pfs.buckets.declarations import Applied
+from p2pfs.admin.verbs import Applied
 from p2pfs.buckets.rows import DEFAULT_PARITY
 from p2pfs.cli.commands.backup import export_buckets, import_buckets
 from p2pfs.cli.commands.kms import kms

@@ -14,8 +14,8 @@ from p2pfs.cli.invocation import Invocation, format_blocks, jsonable, plural, si
 from p2pfs.cli.output import ProgressStep
 
 if TYPE_CHECKING:
-    from p2pfs.client.reports import DiskChange, DiskRecovery
-    from p2pfs.disks.disk_report import DiskReport
+    from p2pfs.admin.verbs import DiskChange, DiskRecovery
+    from p2pfs.disk_health.verbs import DiskReport
 
 HARDWARE_COLUMNS = ("errors", "smart", "device", "model", "serial")
 MAX_IMPACT_S = 10.0
@@ -67,7 +67,7 @@ def shown_state(report: DiskReport) -> str:
 
 
 def _hardware_warnings(disks: Sequence[DiskReport]) -> Iterator[str]:
-    from p2pfs.repair.disks.disk_health import device_groups, shared_device_text  # imported late, like the reports
+    from p2pfs.disk_health.problems import device_groups, shared_device_text  # imported late, like the reports
 
     yield from (f"SMART of {it.title}: {it.smart_reason}" for it in disks if it.smart_reason)
     for group in device_groups(disks):

@@ -11,13 +11,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.admin.status_verbs import Status
 from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, plural, size
 from p2pfs.cli.output import ProgressStep, Stall
-from p2pfs.client.reports import Status
-from p2pfs.disks.disk_report import DiskReport
+from p2pfs.disk_health.verbs import DiskReport
 from p2pfs.formats.json_records import encode
-from p2pfs.health.digest import digest
+from p2pfs.health.status_summary import digest
 from p2pfs.setup import config_file, new_disks
 from p2pfs.setup.new_disks import FOLDER, disk_id
 from p2pfs.setup.service_user import is_service_config
@@ -81,7 +81,7 @@ def _check_different(node: LocalNode, old: OldDisk, new: NewDisk) -> None:
 
 def _finish(node: LocalNode, disk: DiskReport) -> int:
     node.say(f"Filling {disk.path}. The node goes on if you press Ctrl-C; `p2pfs-cli status` shows what is left.")
-    status = node.settle("fill", disk.id)
+    status = node.wait_for_repair("fill", disk.id)
     verdict, text = status.verdict, "Done. The status is healthy."
     if verdict != "healthy":
         text = "\n  ".join([f"{disk.path} is in use, but the status is {verdict}:", *digest(encode(status)).lines()])
@@ -155,7 +155,7 @@ class LocalNode:
                     show(progress)
                 time.sleep(POLL_S)
 
-    def settle(self, label: str, new_id: str) -> Status:
+    def wait_for_repair(self, label: str, new_id: str) -> Status:
         """Wait until the node has copied and rebuilt what it can, and show how the new disk fills.
 
         Blocks do not move while buckets are closed, as after a restore. That needs the operator, so it ends the wait.
@@ -320,7 +320,7 @@ class OldDisk:
 
     def _copy(self, new_id: str) -> None:
         self._node.say(f"Copying what can be read from {self.title}. If you interrupt this, run it again later.")
-        self._node.settle("copy", new_id)
+        self._node.wait_for_repair("copy", new_id)
 
     def _wait_while(self, state: str) -> None:
         self._node.wait(lambda: ProgressStep(state, 0, None) if self._state() == state else None)

@@ -16,13 +16,14 @@ from p2pfs import errors
 from p2pfs.base.terminal import printable
 from p2pfs.buckets.names import SCHEME, is_folder_name
 from p2pfs.cli.commands.upload import SKIPPED_EXIT, report_skipped
-from p2pfs.cli.invocation import Invocation, jsonable, plural
+from p2pfs.cli.invocation import Invocation, jsonable, plural, size
 from p2pfs.cli.output import one_line, print_stderr
 from p2pfs.client.share import is_share_link
 
 if TYPE_CHECKING:
-    from p2pfs.client.bucket_answers import FetchedObjects
+    from p2pfs.client.answers import FetchedObjects
     from p2pfs.client.download.update_directory import Updated
+    from p2pfs.client.tally import Transferred
     from p2pfs.formats.ipld.tree_change import Change
     from p2pfs.local.file_selection import SkippedEntry
 
@@ -32,13 +33,13 @@ ACTIONS = {
     "added": "create", "changed": "replace", "removed": "delete", "attributes": "attributes", "renamed": "rename",
 }
 """The word that `get --update --dry-run` prints for each kind of change."""
-if TYPE_CHECKING:
-    from p2pfs.formats.ipld.tree_change import Change
 
 
 def get(call: Invocation) -> int:
     """Download a file or directory, or write a file to standard output."""
     target = chosen_target(call)
+    if call.options["--like"] and (is_stdout(target) or _is_bucket_folder(call)):
+        raise errors.UsageError("--like is for a single file that is saved under a name")
     if call.options["--update"]:
         return update(call, target)
     if bad_option := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):
@@ -50,20 +51,24 @@ def get(call: Invocation) -> int:
         return _get_shared(call, target)
     if _is_bucket_folder(call):
         return _get_folder(call, target)
+    summaries: list[Transferred] = []
     with _reporting_private(call) as on_assumed, call.output.progress(call.redacted_ref) as progress:
         path = call.client.get(
             call.ref, target, force=call.options["--force"], use_umask=call.options["--use-umask"], progress=progress,
-            on_assumed_private=on_assumed,
+            on_assumed_private=on_assumed, like=call.options["--like"], on_summary=summaries.append,
         )
-    call.output.result({"ref": call.ref, "path": str(path)}, str(path))
+    counts = jsonable(summaries[0]) if summaries else {}  # a pipe or device has none
+    call.output.result({"ref": call.ref, "path": str(path), **counts}, str(path))
+    for summary in summaries:
+        _report_transfer(call, str(path), summary)
     return 0
 
 
 def update(call: Invocation, target: str | None) -> int:
-    """Update an existing directory, and count the new, changed, unchanged, deleted and kept files and links."""
+    """Update a directory or file, and count the new, changed, unchanged, deleted and kept files and links."""
     dry_run = call.options["--dry-run"]
     if is_stdout(target):
-        raise errors.UsageError("--update synchronizes a directory; it cannot be used with standard output")
+        raise errors.UsageError("--update synchronizes a directory or file; it cannot be used with standard output")
     if call.options["--force"] and not call.options["--delete"]:
         raise errors.UsageError("--update replaces files anyway; it takes --force only with --delete")
     if _is_bucket_folder(call):
@@ -72,6 +77,7 @@ def update(call: Invocation, target: str | None) -> int:
         result = call.client.get(
             call.ref, target, update=True, delete=call.options["--delete"], dry_run=dry_run, progress=progress,
             force=call.options["--force"], use_umask=call.options["--use-umask"], on_assumed_private=on_assumed,
+            like=call.options["--like"],
         )
     _report_update(call, result)
     return 0 if _report_left_out(call, result.path, result.left_out) else SKIPPED_EXIT
@@ -99,12 +105,16 @@ def _report_left_out(call: Invocation, path: str, left_out: list[SkippedEntry]) 
 def _get_shared(call: Invocation, target: str | None) -> int:
     """Download from a share link, and report what cannot be a file."""
     left_out: list[SkippedEntry] = []
+    summaries: list[Transferred] = []
     with call.output.progress(call.redacted_ref) as progress:
         path = str(call.client.get(
             call.ref, target, force=call.options["--force"], use_umask=call.options["--use-umask"], progress=progress,
-            on_left_out=left_out.append,
+            on_left_out=left_out.append, on_summary=summaries.append,
         ))
-    call.output.result({"ref": call.redacted_ref, "path": path, "left_out": jsonable(left_out)}, path)
+    counts = jsonable(summaries[0]) if summaries else {}
+    call.output.result({"ref": call.redacted_ref, "path": path, "left_out": jsonable(left_out), **counts}, path)
+    for summary in summaries:
+        _report_transfer(call, path, summary)
     return 0 if report_skipped(call, path, left_out) else SKIPPED_EXIT
 
 
@@ -124,6 +134,7 @@ def _get_folder(call: Invocation, target: str | None) -> int:
         _report_update(call, result)
     else:
         call.output.result({"ref": call.ref, **jsonable(result)}, result.path)
+        _report_transfer(call, result.path, result)
     if result.folder_markers:
         call.output.remark(f"{call.ref}: {plural(result.folder_markers, 'folder marker')} taken as directories")
     return 0 if _report_left_out(call, call.ref, result.left_out) else SKIPPED_EXIT
@@ -136,9 +147,15 @@ def _report_update(call: Invocation, result: Updated | FetchedObjects) -> None:
     text = f"{result.new} new, {result.changed} changed, {result.same} the same, "
     text += f"{result.deleted} deleted, {result.kept} kept"
     call.output.result(
-        {"ref": call.ref, **jsonable(result), "dry_run": dry_run},
+        {"ref": call.redacted_ref if is_share_link(call.ref) else call.ref, **jsonable(result), "dry_run": dry_run},
         f"{result.path}: {text}{' (dry run)' if dry_run else ''}"
     )
+    if not dry_run:
+        _report_transfer(call, result.path, result)
+
+
+def _report_transfer(call: Invocation, path: str, result: Transferred | Updated | FetchedObjects) -> None:
+    call.output.remark(f"{path}: {size(result.fetched_bytes)} fetched, {size(result.reused_bytes)} reused")
 
 
 def list_changes(call: Invocation, changes: Iterable[Change]) -> None:

@@ -9,7 +9,7 @@ from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable
 
 if TYPE_CHECKING:
-    from p2pfs.client.reports import Impact
+    from p2pfs.admin.verbs import Impact
 
 _REPORTED_BY_THE_COMMAND = (errors.NotFound, errors.UsageError, errors.Refused, errors.Forbidden, errors.Unreachable)
 

@@ -10,7 +10,7 @@ from p2pfs.cli.invocation import Invocation, jsonable, plural
 from p2pfs.cli.output import ProgressStep
 
 if TYPE_CHECKING:
-    from p2pfs.client.api.master_keys import MasterKey
+    from p2pfs.buckets.master_keys.verbs import MasterKey
 
 
 def kms(call: Invocation) -> int:

@@ -14,8 +14,9 @@ from p2pfs.buckets.names import SCHEME, is_bucket_name, is_folder_name, split_na
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size, utc_date
 
 if TYPE_CHECKING:
-    from p2pfs.client.answers import Entry, Listed, PinRow
-    from p2pfs.client.bucket_answers import ObjectVersion
+    from p2pfs.buckets.verbs import ObjectVersion
+    from p2pfs.client.answers import Listed, PinRow
+    from p2pfs.pins.verbs import Entry
 
     Listable = PinRow | Entry | Listed
 

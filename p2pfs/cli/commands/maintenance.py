@@ -10,7 +10,8 @@ from p2pfs.cli.output import ProgressStep
 from p2pfs.units import format_size
 
 if TYPE_CHECKING:
-    from p2pfs.client.reports import Audited, AuditStep, ScrubStep
+    from p2pfs.admin.verbs import Audited
+    from p2pfs.repair.verbs import AuditStep, ScrubStep
 
 MAX_LISTED_PINS = 20
 """Maximum number of pins in text output. --json lists more."""

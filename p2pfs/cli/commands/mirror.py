@@ -10,8 +10,8 @@ import time
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural, size, utc_date
 from p2pfs.cli.output import ProgressStep
-from p2pfs.client.answers import Progress
-from p2pfs.mirror.reports import MirrorEntry, MirrorResult, MirrorState
+from p2pfs.mirror.verbs import MirrorEntry, MirrorResult, MirrorState
+from p2pfs.protocol.verbs import Progress
 from p2pfs.units import exact_duration, format_duration, parse_duration
 
 

@@ -1,10 +1,10 @@
-"""Implements the commands for stored names: `stat`, `df`, `rm` and `restore`."""
+"""Implements the commands for stored names: `stat`, `df`, `rm`, `restore` and `explain`."""
 
 from __future__ import annotations
 
 import collections
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from p2pfs.cli.commands.disk import disk_space
@@ -14,7 +14,9 @@ from p2pfs.cli.output import one_line
 from p2pfs.formats.crypt import is_link, without_key
 
 if TYPE_CHECKING:
-    from p2pfs.client.answers import Explanation, Removed, Room, Stat
+    from p2pfs.admin.status_verbs import BlockCopy, Explanation, Placement, StripePlacement
+    from p2pfs.health.verbs import Room
+    from p2pfs.pins.verbs import Removed, Stat
 
 MAX_LOCATED_BLOCKS = 20_000
 
@@ -54,15 +56,15 @@ def _locate(call: Invocation, ref: str, info: Stat) -> Explanation | None:
 def _parity_lines(info: Stat, found: Explanation | None) -> Iterator[tuple[str, str]]:
     if info.coding is None:
         return
-    from p2pfs.client.parity_text import coding_text, survives_text
-    from p2pfs.content.stripes.rules.counts import cost_text
+    from p2pfs.client.parity_text import coding_text
+    from p2pfs.health.stripe_health import cost_text, survival_text
 
     yield "policy", coding_text(info.coding)
     if found is None or found.survives is None or found.stored_bytes is None:
         yield "safety", "p2pfs-cli explain shows where its blocks are"
     else:
         yield "space", cost_text(found.bytes, found.stored_bytes)
-        yield "safety", survives_text(found.survives)
+        yield "safety", survival_text(found.survives)
 
 
 def df(call: Invocation) -> int:
@@ -91,6 +93,8 @@ def _room_summary(space: Room) -> Iterator[str]:
     if space.parity is not None and space.parity.survives is not None:
         policy = f"parity {space.parity.code} (small files get {policy})"
     yield f"{size(space.used)} used, {size(space.free)} free: enough for {size(space.fits)} more with {policy}"
+    if (it := space.part_time) is not None:
+        yield f"part-time members count as one zone, so {size(it.usable)} of their {size(it.free)} free can be used"
     if space.parity is not None:
         yield f"parity {parity_text(space.parity)}" + ("" if space.parity.survives else "; p2pfs-cli status says why")
     if stripes := stripes_text(space.stripes):
@@ -167,3 +171,76 @@ def restore(call: Invocation) -> int:
             call.output.remark(f"{plural(len(restored), 'version')} would be restored")
 
     return call.for_each(call.refs, restore_ref, without_key)
+
+
+# --- explain: where the blocks and stripes of a REF are -------------------------------------------------
+
+def explain(call: Invocation) -> int:
+    """Print a line for each block, then the totals. Exits with 1 if a block or stripe has too little redundancy."""
+    explained = call.client.explain(call.ref)
+    if call.output.is_json:
+        call.output.rows((jsonable(block), "") for block in explained)
+    else:
+        call.output.rows(({}, line) for line in _block_lines(explained))
+    end = explained.end
+    call.output.result(jsonable(end), "\n".join(_placement_summary(end)))
+    return 1 if end.below_wanted or end.lost or _weak_stripes(end) else 0
+
+
+def _block_lines(blocks: Iterable[Placement]) -> Iterator[str]:
+    """Yield the lines of the blocks. A whole stripe is shown in place of its first leaf."""
+    shown = 0
+    for block in blocks:
+        if block.stripe is None:
+            places = ", ".join(block.holders) if block.copies is None else _places(block.copies)
+            missing = f"; {block.missing} missing, owners {', '.join(block.owners)}" if block.missing else ""
+            yield f"{block.cid!s:<59}  {block.kind:<6}  {number(block.bytes):>8}  on {places or 'nobody'}{missing}"
+        elif block.stripe.number > shown:
+            shown = block.stripe.number
+            yield from _stripe_lines(block.stripe)
+
+
+def _stripe_lines(stripe: StripePlacement) -> Iterator[str]:
+    from p2pfs.health.stripe_health import survival_text
+
+    state = survival_text(stripe.survives) if stripe.survives.disks >= 0 else "too few blocks to rebuild the others"
+    yield f"stripe {stripe.number}, parity {stripe.code}: {state}"
+    for block in stripe.blocks:
+        is_placed = block.owner is None or block.owner in [it.node for it in block.copies]
+        yield (
+            f"  {block.cid!s:<59}  {block.kind:<6}  {number(block.bytes):>8}  on {_places(block.copies) or 'nobody'}"
+            + ("" if is_placed else f"; owner {block.owner}")
+        )
+
+
+def _places(copies: list[BlockCopy]) -> str:
+    return ", ".join(f"{it.node}:{it.disk}" if it.disk else it.node for it in copies)
+
+
+def _weak_stripes(end: Explanation) -> int:
+    stripes = end.stripes
+    return 0 if stripes is None else stripes.degraded + stripes.at_risk + stripes.unreachable + stripes.lost
+
+
+def _placement_summary(end: Explanation) -> Iterator[str]:
+    totals = f"{plural(end.blocks, 'block')}, {exact_bytes(end.bytes)}"
+    silent = f"; did not answer: {', '.join(end.unreachable)}" if end.unreachable else ""
+    asked = f"{plural(end.asked, 'member')} asked{silent}"
+    if end.coding is None and end.stripes is None:
+        yield (
+            f"{totals}: {end.wanted} replicas wanted, each block has at least {end.fewest}; "
+            f"{end.below_wanted} blocks under-replicated, {end.lost} lost; {asked}"
+        )
+        yield end.advice
+        return
+    from p2pfs.client.parity_text import coding_text
+    from p2pfs.health.stripe_health import cost_text, survival_text
+
+    policy = "" if end.coding is None else f"{coding_text(end.coding)}; "
+    stripes = f"{plural(end.stripes.stripes, 'stripe')}, {_weak_stripes(end)} weakened; " if end.stripes else ""
+    yield f"{totals}: {policy}{stripes}{plural(end.lost, 'block')} lost; {asked}"
+    state = "" if end.survives is None else survival_text(end.survives)
+    if end.stored_bytes is not None:
+        yield f"it takes {cost_text(end.bytes, end.stored_bytes)}; {state}"
+    if end.advice != state:
+        yield end.advice

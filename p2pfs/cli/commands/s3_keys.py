@@ -16,9 +16,9 @@ from p2pfs.cli.invocation import Invocation, jsonable
 from p2pfs.protocol.rights import BACKUP, RESTIC
 
 if TYPE_CHECKING:
+    from p2pfs.access.verbs import AccessKey, NewAccessKey
     from p2pfs.client.credentials_file import Credentials
     from p2pfs.client.minio_iam import Export, Rights
-    from p2pfs.client.reports import AccessKey, NewAccessKey
 
 _PIPED_COLUMNS = ["ACCESS KEY", "ROLE", "BUCKET", "MADE", "EXPIRES", "NAME"]
 

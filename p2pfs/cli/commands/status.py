@@ -11,9 +11,10 @@ from p2pfs.cli.commands.disk import disk_lines, shown_state
 from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, jsonable, size
 
 if TYPE_CHECKING:
-    from p2pfs.client.reports import AuditState, ScrubState, Status
-    from p2pfs.ledger.raft.group_view import LedgerView
+    from p2pfs.admin.status_verbs import AuditState, Status
+    from p2pfs.health.ledger_view import LedgerView
     from p2pfs.repair.audit.audit_counts import AuditCounts
+    from p2pfs.repair.verbs import ScrubState
 
 MAX_LOST = 20
 """Maximum number of lost pins in text output. --json lists all."""
@@ -21,7 +22,7 @@ MAX_LOST = 20
 
 def peers(call: Invocation) -> int:
     """Print a table of all members, with `*` marking the node that was queried."""
-    titles = ("NAME", "STATE", "ADDRESS", "ZONE", "CAPACITY", "USED", "RTT", "SEEN", "VERSION", "ID")
+    titles = ("NAME", "STATE", "ADDRESS", "ZONE", "CAPACITY", "USED", "RTT", "SEEN", "VERSION", "ID", "VOTES")
     now = time.time()
     call.output.table(titles, (
         (jsonable(row), (
@@ -29,6 +30,7 @@ def peers(call: Invocation) -> int:
             "-" if row.capacity is None else f"{row.capacity:g}", size(row.used),
             "-" if row.rtt_ms is None else f"{row.rtt_ms:.1f} ms",
             "-" if row.last_seen is None else f"{max(0, now - row.last_seen):.0f} s ago", row.version, row.id[:12],
+            {True: "yes", False: "no", None: "-"}[row.is_voter],
         ))
         for row in call.client.peers()
     ))
@@ -54,7 +56,7 @@ def send_test_alert(call: Invocation) -> int:
 
 def summary_lines(report: Status) -> Iterator[str]:
     """Format what a person needs: the verdict, each cause with its remedy, and a few titled lines."""
-    from p2pfs.health.digest import digest
+    from p2pfs.health.status_summary import digest
 
     yield report.verdict
     yield from (f"  {line}" for line in digest(jsonable(report)).lines())
@@ -167,6 +169,8 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
     if report.quarantined:
         yield "quarantine", f"damaged or replaced files: {report.quarantined}"
     yield "members", ", ".join(f"{count} {state}" for state, count in report.members.items())
+    if report.away is not None:
+        yield "away", f"{', '.join(report.away.members)}; meanwhile the blocks survive {report.away.survives.text}"
     yield (
         "node",
         (

@@ -8,8 +8,7 @@ import threading
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.client.answers import Peer
-from p2pfs.client.reports import Status
+from p2pfs.admin.status_verbs import Peer, Status
 
 MAX_SAMPLES = 150
 """Number of samples kept: five minutes."""

@@ -18,12 +18,11 @@ from p2pfs.cli.output import one_line
 from p2pfs.client.parity_text import stripes_text
 
 if TYPE_CHECKING:
+    from p2pfs.admin.status_verbs import Peer, Status
     from p2pfs.cli.commands.top_state import NodeHistory, Rates
-    from p2pfs.client.answers import Peer
-    from p2pfs.client.reports import Status
 
 STYLES = {"healthy": "bold green", "degraded": "bold yellow", "at-risk": "bold red", "lost": "bold red",
-          "alive": "green", "draining": "cyan", "suspect": "yellow", "dead": "red", "no-disk": "red"}
+          "alive": "green", "draining": "cyan", "suspect": "yellow", "dead": "red", "no-disk": "red", "away": "dim"}
 BARS = " ▁▂▃▄▅▆▇█"
 USAGE_BAR_WIDTH = 10
 NEARLY_FULL = 0.9
@@ -74,7 +73,7 @@ def _verdict(history: NodeHistory, status: Status, peers: Sequence[Peer]) -> Ite
         yield _line(
             f"{status.node} does not answer; this view is {format_seconds(ago_s)} old: {history.error}", "bold red"
         )
-    unhealthy = sum(peer.state not in ("alive", "draining") for peer in peers)
+    unhealthy = sum(peer.state not in ("alive", "draining", "away") for peer in peers)
     first = _line(status.verdict, STYLES.get(status.verdict, ""))
     first.append(f"  {plural(len(peers), 'node')}{f', {unhealthy} of them unhealthy' if unhealthy else ''}", "default")
     if full := sum(peer.state == "alive" and _used_share(peer) > NEARLY_FULL for peer in peers):
@@ -104,7 +103,7 @@ def _nodes(peers: Sequence[Peer], max_rows: int, width: int) -> Table:
     shown = [column for column in columns if width >= column[1]]
     for title, _, _ in shown:
         table.add_column(title, no_wrap=True, overflow="ellipsis")
-    rows = sorted(peers, key=lambda peer: (peer.state == "alive", peer.name)) if len(peers) > max_rows else peers
+    rows = peers if len(peers) <= max_rows else sorted(peers, key=lambda it: (it.state in ("alive", "away"), it.name))
     for peer in rows[:max_rows]:
         table.add_row(*(cell(peer) for _, _, cell in shown))
     if len(rows) > max_rows:

@@ -17,10 +17,10 @@ from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.output import one_line, print_stderr
 
 if TYPE_CHECKING:
-    from p2pfs.client.answers import Imported
-    from p2pfs.client.bucket_answers import StoredObjects
+    from p2pfs.client.answers import StoredObjects
     from p2pfs.client.upload.receipts import Stored
     from p2pfs.local.file_selection import FileSelection, SkippedEntry
+    from p2pfs.pins.verbs import Imported
 
 STDIN = "-"
 SKIPPED_EXIT = 10
@@ -30,7 +30,7 @@ MAX_LISTED = 20
 NOT_FOR_OBJECTS = {
     "--replicas": "redundancy is a setting of the bucket", "--parity": "redundancy is a setting of the bucket",
     "--keep": "a lifecycle rule of the bucket limits versions", "--expires": "a lifecycle rule of the bucket does that",
-    "--preserve": "objects have no modes and times",
+    "--preserve": "objects have no modes and times", "--like": "the objects of a folder are sent whole",
 }
 
 
@@ -60,7 +60,8 @@ def store(call: Invocation) -> int:
             is_complete &= report_skipped(call, path, objects.left_out)
             return
         with (
-            call.output.progress(path) as progress, open_source(path) as source, resumable(call, path),
+            call.output.phases(f"{path}: comparing", path) as (on_compare, progress),
+            open_source(path) as source, resumable(call, path),
             warnings.catch_warnings(action="ignore", category=UserWarning),  # `report_excluded` prints them
         ):
             stored = call.client.store(
@@ -68,11 +69,11 @@ def store(call: Invocation) -> int:
                 dry_run=call.options["--dry-run"], encrypt=call.encrypt, progress=progress,
                 strict=bool(call.options["--strict"]), preserve=preserve, keep=call.count("--keep"),
                 expires_s=call.age("--expires"), sha256=not call.options["--no-sha256"],
-                parity=call.options["--parity"], **_exclusions(call),
+                parity=call.options["--parity"], like=call.options["--like"], rehash=bool(call.options["--rehash"]),
+                on_compare=on_compare, **_exclusions(call),
             )
         call.output.result({**jsonable(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
-        new = f"{stored.new_blocks} of them new ({size(stored.new_bytes)})"
-        call.output.remark(f"{path}: {stored.blocks} blocks, {new}; {_placement(stored)}")
+        _report_transfer(call, path, stored)
         _report_fallback(call, path, stored)
         report_excluded(call, path, stored)
         is_complete &= report_skipped(call, path, stored.left_out)
@@ -107,6 +108,17 @@ def _store_folder(call: Invocation, path: str) -> StoredObjects:
     return stored
 
 
+def _report_transfer(call: Invocation, path: str, stored: Stored) -> None:
+    reused = "encrypted, so nothing reused" if stored.link else f"{size(stored.reused_bytes)} reused"
+    new = f"{stored.blocks} blocks, {stored.new_blocks} of them new ({size(stored.new_bytes)})"
+    call.output.remark(f"{path}: {size(stored.sent_bytes)} sent, {reused}; {new}; {_placement(stored)}")
+    if stored.better_chunker:
+        call.output.remark(
+            f"{path}: most of it has only shifted, and takes new space all the same; after one store with "
+            f"--chunker={stored.better_chunker}, the later versions of this name would share that"
+        )
+
+
 def _report_fallback(call: Invocation, path: str, result: Stored | Imported) -> None:
     if result.coding is not None and result.coding.endswith(",pending"):
         call.output.finding(
@@ -120,9 +132,9 @@ def _placement(stored: Stored) -> str:
     if not nodes:
         return "nothing was stored"
     if stored.coding is not None and stored.survives is not None:
-        from p2pfs.client.parity_text import survives_text
+        from p2pfs.health.stripe_health import survival_text
 
-        return f"parity {stored.coding.partition(',')[0]} on {nodes}; {survives_text(stored.survives)}"
+        return f"parity {stored.coding.partition(',')[0]} on {nodes}; {survival_text(stored.survives)}"
     remark = "; too small for a stripe" if stored.coding and not stored.coding.endswith(",pending") else ""
     if stored.disk_replicas:
         return f"up to {stored.disk_replicas} replicas on separate disks of {nodes}{remark}"

@@ -4,43 +4,26 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from functools import partial
 
 from p2pfs import errors
-from p2pfs.access.key_format import list_keys
-from p2pfs.client.answers import Peer, Transfer
+from p2pfs.access import verbs as access
+from p2pfs.access.verbs import AccessKey, AccessToken, Invited, NewAccessKey
+from p2pfs.admin import verbs
+from p2pfs.admin.status_verbs import FACTS, METRICS, PEERS, STATUS, Facts, FactsRequest, Peer, Status
+from p2pfs.admin.verbs import Audited, CanStop, Collected, Drained, DrainStep, Forgotten, Impact, Revoked
+from p2pfs.buckets.verbs import PARITY, BucketParity, ParityRequest
+from p2pfs.client.answers import BucketQuota, Granted
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments, ref_text
-from p2pfs.client.parity_answers import ConvertStep
 from p2pfs.client.part_files import local_path
-from p2pfs.client.reports import (
-    AccessKey,
-    AccessToken,
-    Audited,
-    AuditStep,
-    BucketParity,
-    BucketQuota,
-    CanStop,
-    Collected,
-    Converted,
-    Drained,
-    DrainStep,
-    Facts,
-    Forgotten,
-    Granted,
-    Impact,
-    Invited,
-    NewAccessKey,
-    Raised,
-    Revoked,
-    Scrubbed,
-    ScrubStep,
-    Status,
-)
-from p2pfs.client.rpc.calls import Tick
+from p2pfs.client.rpc.routes import Route
+from p2pfs.conversion.verbs import CONVERT, RAISE, Converted, ConvertRequest, Raised, RaiseRequest
 from p2pfs.formats.crypt import is_link, without_key
-from p2pfs.formats.json_records import decode
-from p2pfs.protocol import wire
+from p2pfs.formats.stripes.status_records import Backlog
+from p2pfs.protocol.verbs import Tick
+from p2pfs.repair.verbs import AuditStep, Scrubbed, ScrubStep
+from p2pfs.transfers.verbs import TRANSFERS, Transfer
 
 
 @checks_arguments
@@ -49,32 +32,32 @@ class AdminApi(ClientBase):
 
     def transfers(self) -> list[Transfer]:
         """Return the stores and gets in progress on this node, oldest first."""
-        return decode(_Transfers, self._calls.object(self._deadline(), "TRANSFERS")).transfers
+        return self._call(TRANSFERS, None).transfers
 
     def peers(self) -> list[Peer]:
         """Return all members of the cluster, including this node."""
-        return list(self._calls.rows(self._deadline(), Peer, "PEERS"))
+        return list(self._rows(PEERS, None))
 
     def status(self) -> Status:
         """Return the health of the node and the cluster. See docs/MONITORING.md."""
-        return decode(Status, self._calls.object(self._deadline(), "STATUS"))
+        return self._call(STATUS, None)
 
     def metrics(self) -> str:
         """Return the node's metrics in the Prometheus text format. See docs/MONITORING.md."""
-        return self._calls.request(self._deadline(), "METRICS").decode("utf-8")
+        return self._call(METRICS, None).decode("utf-8")
 
     def facts(self) -> list[Facts]:
         """Collect diagnostics from every node, the connected node first. This takes a few seconds.
 
         `p2pfs.client.doctor` interprets the result.
         """
-        parts = self._calls.stream(self._deadline(), "FACTS", body=wire.dump_json({"all": True}))
-        others = [read_facts(line) for part in parts for line in part.splitlines()]
-        return [wire.decode_body(Facts, parts.end), *others]
+        rows = self._rows(FACTS, FactsRequest(all=True))
+        others = list(rows)
+        return [rows.end, *others]
 
     def own_facts(self) -> Facts:
         """Like `facts`, for the connected node alone."""
-        return wire.decode_body(Facts, self._calls.request(self._deadline(), "FACTS", body=b"{}"))
+        return self._call(FACTS, FactsRequest())
 
     # Maintenance runs on the node, and continues if the client stops waiting.
 
@@ -83,11 +66,11 @@ class AdminApi(ClientBase):
 
         Returns immediately or, with `wait`, when a pass that began after the request has finished.
         """
-        return self._calls.run_task(self._deadline(), "AUDIT", {"wait": bool(wait)}, AuditStep, progress, Audited)
+        return self._run(verbs.AUDIT, verbs.Wait(bool(wait)), progress)
 
     def scrub(self, *, wait: bool = False, progress: Callable[[ScrubStep], None] | None = None) -> Scrubbed:
         """Start a scrub, which rereads and rehashes all of the node's blocks. With `wait`, return when it is done."""
-        return self._calls.run_task(self._deadline(), "SCRUB", {"wait": bool(wait)}, ScrubStep, progress, Scrubbed)
+        return self._run(verbs.SCRUB, verbs.Wait(bool(wait)), progress)
 
     def gc(
         self, *, dry_run: bool = False, progress: Callable[[AuditStep], None] | None = None, empty_trash: bool = False
@@ -97,8 +80,7 @@ class AdminApi(ClientBase):
         `empty_trash` ends that period for everything removed so far, which then cannot be restored. Running writes are
         safe.
         """
-        flags = {"dry_run": bool(dry_run)} | ({"empty_trash": True} if empty_trash else {})
-        return self._calls.run_task(self._deadline(), "GC", flags, AuditStep, progress, Collected)
+        return self._run(verbs.GC, verbs.GcRequest(bool(dry_run), bool(empty_trash)), progress)
 
     def drain(
         self, *, wait: bool = False, cancel: bool = False, progress: Callable[[DrainStep], None] | None = None,
@@ -109,12 +91,11 @@ class AdminApi(ClientBase):
         Returns immediately or, with `wait`, when the other nodes have everything. Raises TooFewNodes or Refused if they
         cannot hold the data. `dry_run` only makes these checks and returns the present state.
         """
-        options = {"wait": bool(wait), "cancel": bool(cancel), **({"dry_run": True} if dry_run else {})}
-        return self._calls.run_task(self._deadline(), "DRAIN", options, DrainStep, progress, Drained)
+        return self._run(verbs.DRAIN, verbs.DrainRequest(bool(wait), bool(cancel), bool(dry_run)), progress)
 
     def can_stop(self, *, progress: Callable[[AuditStep], None] | None = None) -> CanStop:
         """Check whether the node can be stopped safely. It asks its peers about every live block that it holds."""
-        return self._calls.run_task(self._deadline(), "CANSTOP", {}, AuditStep, progress, CanStop)
+        return self._run(verbs.CANSTOP, Tick(), progress)
 
     def raise_copies(
         self, ref: str | None = None, *, replicas: int | None = None,
@@ -124,13 +105,11 @@ class AdminApi(ClientBase):
 
         The count is never lowered. Returns once the change is recorded; audits then create the replicas.
         """
-        options = {"ref": ref, "replicas": replicas}
-        given = {name: value for name, value in options.items() if value is not None}
-        return self._calls.run_task(self._deadline(), "RAISE", given, AuditStep, progress, Raised)
+        return self._run(RAISE, RaiseRequest(ref, replicas), progress)
 
     def convert(
         self, refs: str | Sequence[str] | None = None, *, parity: str | None = None, replicas: int | None = None,
-        wait: bool = False, progress: Callable[[ConvertStep], None] | None = None,
+        wait: bool = False, progress: Callable[[Backlog], None] | None = None,
     ) -> Converted:
         """Convert stored content to `parity`, such as "4+2", or to `replicas`. The nodes do it in the background.
 
@@ -140,24 +119,23 @@ class AdminApi(ClientBase):
         names = [without_key(ref_text(it)) for it in ([refs] if isinstance(refs, str) else refs or ())]
         if refs is not None and not names:
             raise errors.UsageError("convert: refs is empty; None converts everything")
-        options = {"refs": names, "parity": parity, "replicas": replicas, "wait": bool(wait)}
-        given = {name: value for name, value in options.items() if value is not None}
-        return self._calls.run_task(self._deadline(), "CONVERT", given, ConvertStep, progress, Converted)
+        return self._run(CONVERT, ConvertRequest(parity, replicas, tuple(names), bool(wait)), progress)
 
     def forget_impact(self, member: str) -> Impact:
         """Return what `forget` or `revoke` of a dead member may lose. Raises NotFound, Refused."""
-        return self._calls.run_task(self._deadline(), "IMPACT", {"member": _reject_link(member)}, Tick, None, Impact)
+        request = verbs.ImpactRequest(member=_reject_link(member))
+        return self._calls.call(self._deadline(), verbs.IMPACT, request, route=Route.REPEATABLE)
 
     def forget(self, member: str) -> Forgotten:
         """Permanently remove a dead member, by name or ID. Raises NotFound, and Refused if the member is alive."""
-        return decode(Forgotten, self._calls.object(self._deadline(), "FORGET", _reject_link(member)))
+        return self._call(verbs.FORGET, verbs.ByMember(_reject_link(member)))
 
     def revoke(self, who: str) -> Revoked:
         """Permanently ban a member (by name or ID, alive or not) or a client (by ID) on every node.
 
         Anyone who knows the cluster secret can rejoin under another ID, so rotate it. Raises NotFound, Refused.
         """
-        return decode(Revoked, self._calls.object(self._deadline(), "REVOKE", _reject_link(who)))
+        return self._call(verbs.REVOKE, verbs.ByMember(_reject_link(who)))
 
     def grant(self, name: str, path: str | os.PathLike[str], *, role: str, expires_s: float) -> Granted:
         """Create a directory for `tls_dir` with a client key and a certificate for a role (read, store or admin).
@@ -175,8 +153,7 @@ class AdminApi(ClientBase):
 
         Raises Refused if the node has no cluster secret.
         """
-        options = {"lasts_s": check_finite(lasts_s), "once": bool(once)}
-        return decode(Invited, self._calls.query(self._deadline(), "INVITE", options))
+        return self._call(access.INVITE, access.InviteRequest(check_finite(lasts_s), bool(once)))
 
     def token(self, *, role: str, expires_s: float) -> AccessToken:
         """Create an HTTP token for a role (read, store or admin) that every node of the cluster accepts.
@@ -184,37 +161,30 @@ class AdminApi(ClientBase):
         If the caller uses a certificate, the token does not outlast it. `revoke` invalidates a token by its ID. Raises
         Forbidden if the role has more rights than the caller; also UsageError.
         """
-        request = {"role": role, "seconds": int(check_finite(expires_s))}
-        return decode(AccessToken, self._calls.query(self._deadline(), "TOKEN", request))
+        return self._call(access.TOKEN, access.TokenRequest(role, int(check_finite(expires_s))))
 
     def bucket_parity(self, bucket: str, setting: str | None = None) -> BucketParity:
         """Return how a bucket stores new objects, after changing the setting if given: `K+M`, `off` or `default`.
 
         Existing objects stay as they are. Raises NotFound, Forbidden, and Refused if the cluster cannot carry the code.
         """
-        request = {"bucket": bucket, "setting": setting}
-        return decode(BucketParity, self._calls.query(self._deadline(), "PARITY", request))
+        return self._call(PARITY, ParityRequest(bucket, setting))
 
     def bucket_quota(self, bucket: str, quota: int | None = None) -> BucketQuota:
         """Return a bucket's usage and quota, after setting the quota if given (in bytes; 0 means no limit).
 
         Works only over the control socket. Data above the quota is kept. Raises NotFound, Forbidden.
         """
-        from p2pfs.buckets.rows import OBJECT, PART, VERSION  # its model would slow every command's start
+        from p2pfs.buckets.gateway_verbs import CHANGE, ROWS, RowQuery  # they would slow every command's start
+        from p2pfs.buckets.rows import OBJECT, PART, VERSION, bucket_row_key, to_bucket
+        from p2pfs.buckets.transactions import write_bucket
 
-        def query(**request: Any) -> dict[str, Any]:
-            return self._calls.query(self._deadline(), "ROWS", request)
-
-        row_key = ["bucket", "", bucket, 0]
-        used = sum(query(usage=[kind, bucket])["usage"][1] for kind in (OBJECT, VERSION, PART))
-        while (row := query(places=[row_key])["places"][0]) is not None:
-            value = wire.parse_json(row[5].encode(), dict)
-            if quota is None or quota == value.get("quota", 0):
-                return BucketQuota(bucket, used, value.get("quota", 0))
-            value["quota"] = quota
-            changed = wire.dump_json({key: it for key, it in value.items() if it != 0}).decode()
-            change = {"rows": [[*row_key, changed]], "seen": [[*row_key, row[4]]], "empty": []}
-            self._calls.query(self._deadline(), "CHANGE", change)  # applies only if the row is unchanged
+        used = sum(self._call(ROWS, RowQuery(usage=[kind, bucket])).usage[1] for kind in (OBJECT, VERSION, PART))
+        while (row := self._call(ROWS, RowQuery([bucket_row_key(bucket)])).places[0]) is not None:
+            settings = to_bucket(row)
+            if quota in (None, settings.quota):
+                return BucketQuota(bucket, used, settings.quota)
+            self._call(CHANGE, write_bucket(settings.replace(quota=quota)))  # applies only if the row is unchanged
         raise errors.NotFound(f"there is no bucket {bucket!r}")
 
     def new_access_key(
@@ -229,50 +199,25 @@ class AdminApi(ClientBase):
 
         Raises Refused if the key exists; also UsageError, Forbidden.
         """
-        request = {
-            "do": "create-restricted",  # unlike `new`, no node accepts this and ignores a limit
-            "role": role, "bucket": bucket, "access_key": access_key, "secret_key": secret_key, "name": name,
-            "expires_s": expires_s and check_finite(expires_s), "prefix": prefix,
-        }
-        return decode(NewAccessKey, self._calls.query(self._deadline(), "KEYS", request))
+        request = access.NewKey(
+            role, bucket, access_key, secret_key, name, expires_s and check_finite(expires_s), prefix
+        )
+        return self._call(access.CREATE_KEY, request)
 
     def test_alert(self) -> dict[str, str]:
         """Send a message to each target in the node's `[alerts]`, and return its error or "". Raises ConfigError."""
-        return decode(dict[str, str], self._calls.object(self._deadline(), "ALERTS", "test"))
+        return self._call(verbs.TEST_ALERTS, None)
 
     def access_keys(self) -> list[AccessKey]:
         """Return all access keys, without their secrets."""
-        deadline = self._deadline()
-        return decode(_AccessKeys, list_keys(lambda body: self._calls.request(deadline, "KEYS", body=body))).keys
+        return access.all_keys(partial(self._calls.call, self._deadline(), access.LIST_KEYS)).keys
 
     def remove_access_key(self, access_key: str) -> AccessKey:
         """Remove an access key from all nodes. Raises NotFound."""
-        request = {"do": "remove", "access_key": access_key}
-        return decode(AccessKey, self._calls.query(self._deadline(), "KEYS", request))
-
-
-class _Transfers(NamedTuple):
-    transfers: list[Transfer]
-
-
-class _AccessKeys(NamedTuple):
-    keys: list[AccessKey]
+        return self._call(access.REMOVE_KEY, access.ByKey(access_key))
 
 
 def _reject_link(member: str) -> str:
     if is_link(member):
         raise errors.UsageError("that is a link, not a member; use rm to remove its content")
     return member
-
-
-def read_facts(line: bytes) -> Facts:
-    """Parse one member's relayed diagnostics. Invalid data becomes that member's `error` instead of failing them all.
-
-    Raises ProtocolError if the line does not even identify the member.
-    """
-    try:
-        return wire.decode_body(Facts, line)
-    except errors.ProtocolError as error:
-        row = wire.parse_json(line, dict)
-        identity: dict[str, object] = {name: row[name] for name in ("name", "id", "version", "state") if name in row}
-        return decode(Facts, identity | {"error": f"its response is invalid: {error}"})

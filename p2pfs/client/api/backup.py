@@ -4,18 +4,26 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
+from p2pfs.admin.verbs import ACCEPTLOSS, LEADER, LeaderInfo, LeaderRequest
+from p2pfs.backup.verbs import MAKE_KIT, NOTE_KIT, SavedKit
 from p2pfs.client import part_files
-from p2pfs.client.answers import OnProgress
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.backup.results import Conflict, Exported, LeaderInfo, Merged, OnRow, RowResult
+from p2pfs.client.backup.results import Exported, Merged, OnRow
 from p2pfs.client.part_files import local_errors, local_path
-from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.formats.json_records import decode
-from p2pfs.protocol import wire
+from p2pfs.client.rpc.calls import OnProgress
+from p2pfs.protocol.verbs import Streaming
+from p2pfs.restore.verbs import (
+    DISCARD_CONFLICTS,
+    LIST_CONFLICTS,
+    RESTORE_CONFLICTS,
+    Conflict,
+    ConflictsRequest,
+    RowResult,
+)
 
 if TYPE_CHECKING:
     from p2pfs.backup.recovery_kit import Kit
@@ -30,14 +38,6 @@ class RecoveryKit(NamedTuple):
     """The titles of the secrets and keys in the kit, besides the configuration."""
     missing: list[str]
     """The master keys that no reachable member has, and that the file therefore lacks."""
-
-
-class _Accepted(NamedTuple):
-    accepted: bool
-
-
-class _Missing(NamedTuple):
-    missing: list[str]
 
 
 @checks_arguments
@@ -81,8 +81,8 @@ class RecoveryApi(ClientBase):
         `force`, and then become conflicts; locked versions are never replaced. `report` receives the outcome of each
         row. A damaged dump raises Corrupt or Malformed before anything is changed.
         """
-        from p2pfs.backup.ledger_merge import Scope
         from p2pfs.client.backup.importer import Importer
+        from p2pfs.restore.ledger_merge import Scope
 
         name, parsed_scope = local_path(path), Scope.parse(scope or "")
         with local_errors(target=name):
@@ -90,7 +90,7 @@ class RecoveryApi(ClientBase):
 
     def conflicts(self, scope: str | None = None, *, history: str | None = None) -> Iterator[Conflict]:
         """Stream acknowledged changes that only a discarded ledger history had, and rows displaced by a restore."""
-        return (decode(Conflict, row) for row in self._conflicts("list", scope, history))
+        return self._rows(LIST_CONFLICTS, ConflictsRequest(scope or "", history or ""))
 
     def restore_conflicts(
         self, scope: str | None = None, *, history: str | None = None, force: bool = False,
@@ -100,40 +100,36 @@ class RecoveryApi(ClientBase):
 
         Replaced or removed rows become conflicts in turn, which are restored only if `history` names them.
         """
-        return self._settle("restore", scope, history, bool(force), report)
+        return self._resolve_conflicts(
+            RESTORE_CONFLICTS, ConflictsRequest(scope or "", history or "", bool(force)), report
+        )
 
     def discard_conflicts(
         self, scope: str | None = None, *, history: str | None = None, report: OnRow | None = None
     ) -> Merged:
         """Discard conflicts permanently, so that their blocks are garbage-collected."""
-        return self._settle("discard", scope, history, False, report)
+        return self._resolve_conflicts(DISCARD_CONFLICTS, ConflictsRequest(scope or "", history or ""), report)
 
     def transfer_leader(self, member: str | None = None) -> LeaderInfo:
         """Transfer Raft leadership to a voter given by name or ID, or by default to any other voter."""
-        return decode(LeaderInfo, self._calls.query(self._deadline(), "LEADER", {"member": member or ""}))
+        return self._call(LEADER, LeaderRequest(member or ""))
 
     def accept_loss(self) -> bool:
         """Accept the loss of metadata: buckets become available again, and unreferenced blocks are collected.
 
         Returns False if nothing was lost.
         """
-        return decode(_Accepted, self._calls.object(self._deadline(), "ACCEPTLOSS")).accepted
+        return self._call(ACCEPTLOSS, None).accepted
 
-    def _settle(self, action: str, scope: str | None, history: str | None, force: bool, report: OnRow | None) -> Merged:
+    def _resolve_conflicts(
+        self, verb: Streaming[ConflictsRequest, RowResult, None], request: ConflictsRequest, report: OnRow | None
+    ) -> Merged:
         from p2pfs.client.backup.importer import OutcomeCounter
 
         counter = OutcomeCounter(report)
-        for row in self._conflicts(action, scope, history, force=force, displaced=counter.history):
-            counter.add(decode(RowResult, row))
+        for row in self._rows(verb, request._replace(displaced=counter.history)):
+            counter.add(row)
         return counter.total()
-
-    def _conflicts(
-        self, action: str, scope: str | None, history: str | None, **options: object
-    ) -> Iterator[dict[str, Any]]:
-        request = wire.dump_json({"do": action, "scope": scope or "", "history": history or "", **options})
-        for part in self._calls.stream(self._deadline(), "CONFLICTS", body=request):
-            if part.endswith(b"\n"):  # other parts report progress
-                yield from (wire.parse_json(line, dict) for line in part.splitlines())
 
 
 @checks_arguments
@@ -156,15 +152,15 @@ class RecoveryKitApi(ClientBase):
             part_files.check_target(target, "file", force=True)
         passphrase = self._secrets.passphrase() if encrypt else None
         deadline = self._deadline()
-        data, end = self._ask_kit(deadline, do="make")
-        kit = recovery_kit.parse(data)
+        parts = self._calls.stream(deadline, MAKE_KIT, None)
+        kit = recovery_kit.parse(data := b"".join(parts))
         if exists := os.path.lexists(target):
             self._check_replaceable(target, kit, encrypt)
         if passphrase is not None:
             data = key_export.encrypt(data, passphrase, recovery_kit.ENCRYPTED_HEADER)
         part_files.write_private(target, data, force=exists)
-        self._ask_kit(deadline, do="saved", contents=list(kit.contents()))
-        return RecoveryKit(target, kit.node, list(kit.contents().values()), wire.decode_body(_Missing, end).missing)
+        self._calls.call(deadline, NOTE_KIT, SavedKit(list(kit.contents())))
+        return RecoveryKit(target, kit.node, list(kit.contents().values()), parts.end.missing)
 
     def _check_replaceable(self, target: str, new: Kit, encrypt: bool) -> None:
         from p2pfs.client.kit_file import read_kit
@@ -184,7 +180,3 @@ class RecoveryKitApi(ClientBase):
             raise errors.Refused(
                 f"{target} has {lacking[0]}, which this node no longer has; keep that kit, and name another file"
             )
-
-    def _ask_kit(self, deadline: Deadline, **request: object) -> tuple[bytes, bytes]:
-        parts = self._calls.stream(deadline, "KIT", body=wire.dump_json(request))
-        return b"".join(parts), parts.end

@@ -7,15 +7,26 @@ import warnings
 from collections.abc import Callable, Iterator, Sequence
 
 from p2pfs import errors
-from p2pfs.buckets.declarations import Applied, ApplyRequest
+from p2pfs.admin.verbs import APPLY, Applied, ApplyRequest
 from p2pfs.buckets.names import SCHEME, check_text, is_folder_name, split_name
-from p2pfs.client.answers import Bucket, OnProgress
+from p2pfs.buckets.verbs import (
+    CREATEBUCKET,
+    DELETEBUCKET,
+    ENCRYPTS,
+    LISTOBJECTS,
+    Bucket,
+    BucketName,
+    ByBucket,
+    NewBucket,
+    ObjectsRequest,
+    ObjectVersion,
+)
+from p2pfs.client.answers import FetchedObjects, StoredObjects
 from p2pfs.client.api.list_and_remove import NamesApi
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion, StoredObjects
 from p2pfs.client.part_files import local_errors, local_path
-from p2pfs.formats.json_records import decode, encode
-from p2pfs.protocol import wire
+from p2pfs.client.rpc.calls import OnProgress
+from p2pfs.pins.verbs import StoreOptions
 
 
 @checks_arguments
@@ -27,8 +38,7 @@ class BucketsApi(NamesApi):
 
         Raises UsageError for an invalid name, and Refused if the bucket exists.
         """
-        request = {"bucket": name, "object_lock": bool(object_lock)}
-        return decode(Bucket, self._calls.query(self._deadline(), "CREATEBUCKET", request))
+        return self._call(CREATEBUCKET, NewBucket(name, bool(object_lock)))
 
     def delete_bucket(self, name: str) -> Bucket:
         """Delete an empty bucket with its settings and unfinished uploads.
@@ -36,7 +46,7 @@ class BucketsApi(NamesApi):
         Raises NotFound, Refused if it has objects, versions or delete markers, and Forbidden if it has settings and the
         role is not admin.
         """
-        return decode(Bucket, self._calls.query(self._deadline(), "DELETEBUCKET", {"bucket": name}))
+        return self._call(DELETEBUCKET, BucketName(name))
 
     def apply(
         self, path: str | os.PathLike[str], *, dry_run: bool = False,
@@ -49,9 +59,8 @@ class BucketsApi(NamesApi):
         """
         from p2pfs.client.apply_file import read_declarations
 
-        body = wire.dump_json(encode(ApplyRequest(read_declarations(local_path(path)), bool(dry_run))))
         results = []
-        for result in self._calls.rows(self._deadline(), Applied, "APPLY", body=body):
+        for result in self._rows(APPLY, ApplyRequest(read_declarations(local_path(path)), bool(dry_run))):
             results.append(result)
             if on_result is not None:
                 on_result(result)
@@ -62,8 +71,7 @@ class BucketsApi(NamesApi):
 
         `versions` adds older versions and delete markers, newest first.
         """
-        request = wire.dump_json({"prefix": prefix, "versions": bool(versions)})
-        return self._calls.rows(self._deadline(), ObjectVersion, "LISTOBJECTS", body=request)
+        return (it.version for it in self._rows(LISTOBJECTS, ObjectsRequest(prefix, bool(versions))))
 
     def store_objects(
         self, directory: str | os.PathLike[str], name: str, *, chunker: str | None = None, hash: str | None = None,
@@ -87,7 +95,7 @@ class BucketsApi(NamesApi):
             raise errors.UsageError(f"{path} is not a directory; use store for a file")
         selection = build_selection(path, exclude, exclude_from, one_file_system, strict, dry_run=dry_run)
         encrypts = self._encrypts(name, chunker)
-        options = {key: value for key, value in (("chunker", chunker), ("hash", hash)) if value is not None}
+        options = StoreOptions(chunker=chunker, hash=hash)
         upload = ObjectsUpload(self._calls, name, options, selection, self._deadline(), progress, encrypts)
         stored = upload.run(path, dry_run)
         for pattern in stored.unmatched:
@@ -97,8 +105,7 @@ class BucketsApi(NamesApi):
 
     def _encrypts(self, name: str, chunker: str | None) -> bool:
         """Return whether the bucket in a name takes only encrypted objects. Raises NotFound before any upload."""
-        bucket = split_name(name)[0]
-        encrypts = self._calls.object(self._deadline(), "ENCRYPTS", bucket).get("encrypts") is not False
+        encrypts = self._call(ENCRYPTS, ByBucket(split_name(name)[0])).encrypts
         if encrypts and chunker is not None:
             raise errors.UsageError("the bucket encrypts its objects, whose blocks have a fixed size; give no chunker")
         return encrypts

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import math
 import os
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Self
 
 from p2pfs import errors
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.encryption_secrets import Passphrase, Secrets
-from p2pfs.client.locate_node import find
 from p2pfs.client.part_files import local_path
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.calls import Calls, ResponseStream
 from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.settings import NodeLocation
+from p2pfs.client.settings import NodeLocation, find
 from p2pfs.formats.crypt import is_link
+from p2pfs.protocol.verbs import Part, Request, Response, Streaming, Verb
 
 if TYPE_CHECKING:
     from p2pfs.client.encrypted_links import EncryptedRef
@@ -24,12 +25,13 @@ if TYPE_CHECKING:
 
 @checks_arguments
 class ClientBase:
-    """A client of one node, reached over its control socket or at HOST:PORT."""
+    """A client of a node, reached over its control socket or at HOST:PORT."""
 
     def __init__(
-        self, address: str | os.PathLike[str] | None = None, *, tls_dir: str | os.PathLike[str] | None = None,
-        timeout_s: float | None = None, key_file: str | os.PathLike[str] | None = None,
-        passphrase: Passphrase | None = None, cluster: str | None = None,
+        self, address: str | os.PathLike[str] | Sequence[str] | None = None, *,
+        tls_dir: str | os.PathLike[str] | None = None, timeout_s: float | None = None,
+        key_file: str | os.PathLike[str] | None = None, passphrase: Passphrase | None = None,
+        cluster: str | None = None, failover: bool = True,
     ) -> None:
         """Configure the client. No connection is opened yet.
 
@@ -37,15 +39,23 @@ class ClientBase:
         cluster in client.ini. The defaults come from $P2PFS_NODE or $P2PFS_CLUSTER and $P2PFS_TLS_DIR, then from
         client.ini, then from the socket in the default data directory.
 
+        Several HOST:PORT are a list, or separated by commas. If the first does not answer, the client goes on at the
+        others, or at any member that it has heard of, and warns through the logger `p2pfs.client`. Methods that
+        are about one node, such as `drain`, stay at the first. With `failover=False`, all do.
+
         `timeout_s` limits each operation as a whole. Without it, an operation runs as long as it makes progress, and
         fails after 60 s of silence. `key_file` and `passphrase` (text, bytes or a function called on demand) are for
         encrypted content whose link does not contain the key.
         """
         self.timeout_s = timeout_s
         self._secrets = Secrets(key_file, passphrase)
+        if not isinstance(address, (str, os.PathLike, type(None))):
+            if not address or not all(isinstance(it, str) for it in address):
+                raise errors.UsageError("address: a list must have one or more HOST:PORT, as text")
+            address = ",".join(address)
         given = NodeLocation(local_path(address or ""), None if tls_dir is None else local_path(tls_dir))
         location = find(given, cluster, lambda: self._secrets.settings)
-        self._calls = Calls(Pool(location.node, location.tls_dir))
+        self._calls = Calls(Pool(location.node, location.tls_dir, failover))
 
     def __enter__(self) -> Self:
         return self
@@ -59,7 +69,7 @@ class ClientBase:
 
     @property
     def address(self) -> str:
-        """The node's socket path or HOST:PORT."""
+        """The socket path or HOST:PORT of the node in use."""
         return self._calls.pool.address
 
     def _encrypted_object(self, ref: str) -> EncryptedContent:
@@ -77,6 +87,17 @@ class ClientBase:
         """Return the REF to send to the node. An encrypted link becomes the REF of its ciphertext, without the key."""
         ref = ref_text(ref)
         return self._encrypted(ref).node_ref() if is_link(ref) else ref
+
+    def _call(self, verb: Verb[Request, Response], request: Request) -> Response:
+        return self._calls.call(self._deadline(), verb, request)
+
+    def _rows(self, verb: Streaming[Request, Part, Response], request: Request) -> ResponseStream[Part, Response]:
+        return self._calls.rows(self._deadline(), verb, request)
+
+    def _run(
+        self, verb: Streaming[Request, Part, Response], request: Request, progress: Callable[[Part], object] | None
+    ) -> Response:
+        return self._calls.run(self._deadline(), verb, request, progress)
 
     def _deadline(self) -> Deadline:
         if self.timeout_s is not None and math.isnan(self.timeout_s):

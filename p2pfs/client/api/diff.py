@@ -14,9 +14,9 @@ from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.share import is_share_link
 from p2pfs.formats.crypt import is_link
+from p2pfs.pins.verbs import RESOLVE, ByRef, Resolved
 
 if TYPE_CHECKING:
-    from p2pfs.client.download.get import Resolved
     from p2pfs.formats.ipld.tree_change import Change
 
 
@@ -92,7 +92,7 @@ class DiffApi(GetApi):
         """Add this machine's time zone to `NAME@DATE`, as other methods require. A name or other REF is unchanged."""
         if "@" not in ref or is_link(ref) or is_share_link(ref):
             return ref
-        from p2pfs.catalog.version_refs import NEEDS_ZONE, DatedRef
+        from p2pfs.formats.version_refs import NEEDS_ZONE, DatedRef
 
         dated = DatedRef.parse(ref)
         if dated is None or dated.zone:
@@ -111,11 +111,9 @@ class DiffApi(GetApi):
         return ref
 
     def _root(self, ref: Ref) -> Resolved:
-        from p2pfs.client.download.get import Resolved
-
         text = ref_text(ref)
         try:
-            return self._calls.parts(self._deadline(), Resolved, "RESOLVE", text).end
+            return self._call(RESOLVE, ByRef(text))
         except errors.NotFound as error:
             if text.startswith(SCHEME) and is_folder_name(text):
                 error.add_note("a folder of a bucket has no CID to compare; p2pfs-cli snapshot BUCKET makes a version")

@@ -6,14 +6,28 @@ import os
 from collections.abc import Callable, Sequence
 
 from p2pfs import errors
+from p2pfs.admin.status_verbs import CLUSTER_DISKS
+from p2pfs.admin.verbs import (
+    DISK,
+    IMPACT,
+    RECOVER,
+    RELOAD,
+    UPGRADE,
+    DiskChange,
+    DiskRecovery,
+    DiskRequest,
+    DiskSettings,
+    DiskUpgrade,
+    Impact,
+    ImpactRequest,
+    RecoverRequest,
+)
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.reports import DiskChange, DiskRecovery, DiskSettings, DiskUpgrade, Impact
-from p2pfs.client.rpc.calls import Tick
 from p2pfs.client.rpc.connection_pool import is_socket_path
-from p2pfs.disks.disk_report import DiskReport
+from p2pfs.disk_health.verbs import NODE_DISKS, DiskReport
 from p2pfs.formats.crypt import is_link
-from p2pfs.formats.json_records import decode
+from p2pfs.protocol.verbs import Tick
 
 
 @checks_arguments
@@ -25,9 +39,7 @@ class DisksApi(ClientBase):
 
         Without `cluster`, return only those of the connected node.
         """
-        if cluster:
-            return list(self._calls.rows(self._deadline(), DiskReport, "DISKS", "cluster"))
-        return decode(list[DiskReport], self._calls.object(self._deadline(), "DISKS", "node").get("disks"))
+        return list(self._rows(CLUSTER_DISKS, None) if cluster else self._call(NODE_DISKS, None).disks)
 
     def drain_disk(
         self, disk: str, *, wait: bool = False, cancel: bool = False,
@@ -38,26 +50,24 @@ class DisksApi(ClientBase):
         `cancel` uses the disk again, even after `forget_disk`. With `wait`, return when the disk is drained, the drain
         is cancelled, or the disk fails. Raises NotFound; Refused for a disk of another node, or if too few remain.
         """
-        request = {"do": "cancel" if cancel else "drain", "disk": _reject_link(disk), "wait": bool(wait)}
-        return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, progress, DiskChange)
+        return self._run(DISK, DiskRequest("cancel" if cancel else "drain", _reject_link(disk), bool(wait)), progress)
 
     def forget_disk_impact(self, disk: str, *, progress: Callable[[Tick], None] | None = None) -> Impact:
         """Return the files that `forget_disk` would give up. This looks up every block, and raises like that method."""
-        return self._calls.run_task(self._deadline(), "IMPACT", {"disk": _reject_link(disk)}, Tick, progress, Impact)
+        return self._run(IMPACT, ImpactRequest(disk=_reject_link(disk)), progress)
 
     def forget_disk(self, disk: str) -> DiskChange:
         """Stop expecting a drained, failed or missing disk. Nothing on it is deleted. Raises NotFound, Refused."""
-        request = {"do": "forget", "disk": _reject_link(disk)}
-        return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, None, DiskChange)
+        return self._call(DISK, DiskRequest("forget", _reject_link(disk)))
 
     def accept_disk(self, disk: str) -> DiskChange:
         """Stop reporting a disk as failing, until it damages more blocks or its drive raises a new alarm.
 
         Raises NotFound; Refused for a disk of another node, or from a node of 0.9.0.
         """
-        request = {"do": "accept", "disk": _reject_link(disk)}
+        request = DiskRequest("accept", _reject_link(disk))
         try:
-            return self._calls.run_task(self._deadline(), "DISK", request, DiskChange, None, DiskChange)
+            return self._call(DISK, request)
         except errors.UsageError:
             raise errors.Refused("the node is of an older version, which reports no disk as failing") from None
 
@@ -66,14 +76,14 @@ class DisksApi(ClientBase):
 
         It needs the control socket. Raises ConfigError if the old configuration stays.
         """
-        return self._calls.run_task(self._deadline(), "DISK", {"do": "reload"}, Tick, None, DiskSettings)
+        return self._call(RELOAD, None)
 
     def upgrade_disks(self) -> DiskUpgrade:
         """Let every member keep small blocks in packs. Older versions can then no longer open its data.
 
         It can be repeated for members that were down.
         """
-        return self._calls.run_task(self._deadline(), "DISK", {"do": "upgrade"}, Tick, None, DiskUpgrade)
+        return self._call(UPGRADE, None)
 
     def recover_disks(
         self, paths: str | os.PathLike[str] | Sequence[str | os.PathLike[str]], *,
@@ -88,8 +98,8 @@ class DisksApi(ClientBase):
         if not all(isinstance(it, str | os.PathLike) for it in given):
             raise errors.UsageError("recover_disks: paths: expected a path, or a list of paths")
         names = [_reject_link(os.fsdecode(it)) for it in given]
-        request = {"paths": [os.path.abspath(it) if it and is_socket_path(self.address) else it for it in names]}
-        return self._calls.run_task(self._deadline(), "RECOVER", request, DiskRecovery, progress, DiskRecovery)
+        request = RecoverRequest([os.path.abspath(it) if it and is_socket_path(self.address) else it for it in names])
+        return self._run(RECOVER, request, progress)
 
 
 def _reject_link(disk: str) -> str:

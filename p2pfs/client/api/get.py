@@ -9,20 +9,23 @@ from functools import partial
 from typing import IO, TYPE_CHECKING, Literal, overload
 
 from p2pfs import errors
-from p2pfs.client.answers import OnProgress, ReadEnd
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.download import special_files
 from p2pfs.client.part_files import Sha256, local_errors, local_path
+from p2pfs.client.rpc.calls import OnProgress
 from p2pfs.client.share import is_share_link
+from p2pfs.client.tally import Tally, Transferred
 from p2pfs.formats.crypt import is_link
 from p2pfs.local.file_selection import SkippedEntry
+from p2pfs.pins.verbs import READ, ReadRange
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from p2pfs.client.download.get_options import GetOptions
     from p2pfs.client.download.update_directory import Updated
+    from p2pfs.client.rpc.deadline import Deadline
     from p2pfs.formats.crypt.encrypted_content import EncryptedContent
     from p2pfs.formats.ipld.cid import CID
 
@@ -41,7 +44,8 @@ class GetApi(ClientBase):
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
         progress: OnProgress | None = None, update: Literal[False] = False,
         on_left_out: Callable[[SkippedEntry], object] | None = None, use_umask: bool = False,
-        on_assumed_private: Callable[[], object] | None = None,
+        on_assumed_private: Callable[[], object] | None = None, like: str | os.PathLike[str] | None = None,
+        on_summary: Callable[[Transferred], object] | None = None,
     ) -> Path: ...
 
     @overload
@@ -49,13 +53,15 @@ class GetApi(ClientBase):
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, progress: OnProgress | None = None,
         update: Literal[True], delete: bool = False, dry_run: bool = False, force: bool = False,
         use_umask: bool = False, on_assumed_private: Callable[[], object] | None = None,
+        like: str | os.PathLike[str] | None = None,
     ) -> Updated: ...
 
     def get(
         self, ref: Ref, path: str | os.PathLike[str] | None = None, *, force: bool = False,
         progress: OnProgress | None = None, update: bool = False, delete: bool = False, dry_run: bool = False,
         on_left_out: Callable[[SkippedEntry], object] | None = None, use_umask: bool = False,
-        on_assumed_private: Callable[[], object] | None = None,
+        on_assumed_private: Callable[[], object] | None = None, like: str | os.PathLike[str] | None = None,
+        on_summary: Callable[[Transferred], object] | None = None,
     ) -> Path | Updated:
         """Download and verify a file or directory, and return its local path.
 
@@ -64,10 +70,13 @@ class GetApi(ClientBase):
         the target exists, Refused is raised before any transfer; `force` overwrites a file. A pipe or device is written
         to in place, with the bytes from `read`.
 
-        `update` synchronizes the directory `path`, which may exist. Only differences are fetched, and each file is
-        replaced atomically. Extra local files are kept unless `delete` is set. `dry_run` only reports the changes,
+        `update` synchronizes the directory or file `path`, which may exist. Only differences are fetched, and each file
+        is replaced atomically. Extra local files are kept unless `delete` is set. `dry_run` only reports the changes,
         and lists them in `changes`. `delete` keeps what the store left out. Where the version does not say what that
         was, it keeps everything unless `force` is set. `left_out` lists these entries.
+
+        `like` names a local file to take as the old version of a single file. `on_summary` gets `fetched_bytes` and
+        `reused_bytes` at the end; an update returns them.
 
         What other users could not read at the source is created for its owner alone. So is each entry of a version
         that does not say, for which `on_assumed_private` is called. `use_umask` leaves all that to the umask. A
@@ -77,15 +86,18 @@ class GetApi(ClientBase):
         The same call then fetches the rest.
 
         A share link needs no node. What its folder has besides files with valid paths is passed to `on_left_out`.
-        Without that function, Refused is raised once the rest is in place.
+        Without that function, Refused is raised once the rest is in place. An update lists it in `left_out`, and needs
+        a `path` for a folder.
         """
         from pathlib import Path
 
         from p2pfs.client.download.get_options import GetOptions
 
         ref, options = ref_text(ref), GetOptions(force, delete, dry_run, use_umask, on_assumed_private)
-        if update and is_share_link(ref):
-            raise errors.Unsupported("a directory cannot be updated from a share link; get it under a new name")
+        if like is not None:
+            if is_link(ref) or is_share_link(ref):
+                raise errors.UsageError("--like works neither with encrypted content nor with a share link")
+            options = options._replace(like=local_path(like))
         if update:
             return self._update(ref, None if path is None else local_path(path), options, progress)
         if delete or dry_run:
@@ -94,21 +106,27 @@ class GetApi(ClientBase):
             special_files.write(local_path(path), self.read(ref), force, self._deadline(), progress)
             return Path(path)
         target = None if path is None else local_path(path)
-        if is_share_link(ref):
-            return Path(self._get_shared(ref, target, options, progress, on_left_out))
-        if is_link(ref):
-            return Path(self._encrypted(ref).get(target, options, progress))
         from p2pfs.client.download import get as download_get
 
-        return Path(download_get.get(self._calls, ref, target, options, self._deadline(), progress))
+        tally = Tally(deadline := self._deadline(), progress)
+        if is_share_link(ref):
+            target = self._get_shared(ref, target, options, deadline, tally, on_left_out)
+        elif is_link(ref):
+            target = self._encrypted(ref).get(target, options, tally)
+        else:
+            target = download_get.get(self._calls, ref, target, options, deadline, tally)
+        summary = tally.finish()
+        if on_summary is not None:
+            on_summary(summary)
+        return Path(target)
 
     def _get_shared(
-        self, link: str, path: str | None, options: GetOptions, progress: OnProgress | None,
+        self, link: str, path: str | None, options: GetOptions, deadline: Deadline, tally: Tally,
         on_left_out: Callable[[SkippedEntry], object] | None,
     ) -> str:
         from p2pfs.client.share import get as share_get
 
-        target, left_out = share_get.get(link, path, options, self._deadline(), progress)
+        target, left_out = share_get.get(link, path, options, deadline, tally)
         for entry in left_out:
             if on_left_out is None:
                 raise errors.Refused(f"{target} was downloaded without {len(left_out)} of its entries: {entry.reason}")
@@ -118,10 +136,17 @@ class GetApi(ClientBase):
     def _update(self, ref: str, path: str | None, options: GetOptions, progress: OnProgress | None) -> Updated:
         from p2pfs.client.download import get as download_get
 
+        tally = Tally(deadline := self._deadline(), progress)
         with local_errors(target=path):
-            if is_link(ref):
-                return self._encrypted(ref).update(path, options, progress)
-            return download_get.update(self._calls, ref, path, options, self._deadline(), progress)
+            if is_share_link(ref):
+                from p2pfs.client.share import update as share_update
+
+                result = share_update.update(ref, path, options, deadline, tally)
+            elif is_link(ref):
+                result = self._encrypted(ref).update(path, options, tally)
+            else:
+                result = download_get.update(self._calls, ref, path, options, deadline, tally)
+        return result._replace(**tally.finish()._asdict())
 
     def open(self, ref: Ref) -> io.BufferedReader:
         """Open a stored file as a seekable binary file object that fetches only the ranges that are read.
@@ -138,7 +163,7 @@ class GetApi(ClientBase):
             file = self._encrypted(ref).open_file()
         else:
             try:
-                info = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, 0, 0).end
+                info = self._call(READ, ReadRange(ref, 0, 0))
             except errors.Encrypted:
                 file = self._encrypted_object(ref)
             else:
@@ -205,7 +230,7 @@ class GetApi(ClientBase):
             yield from map(bytes, self._decrypt(self._encrypted_object(ref), offset, length))
 
     def _read_plain(self, ref: str, offset: int, length: int | None) -> Iterator[bytes]:
-        parts = self._calls.parts(self._deadline(), ReadEnd, "READ", ref, offset, length)
+        parts = self._calls.stream(self._deadline(), READ, ReadRange(ref, offset, length))
         sha256 = Sha256.from_ref(ref) if not offset and length is None else None
         sent = 0
         for part in parts:

@@ -3,38 +3,50 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator, Iterator, Mapping
-from typing import Any, TypeVar
+from collections.abc import Generator, Iterable, Iterator
+from operator import attrgetter
+from typing import TypeVar
 
 from p2pfs import errors
+from p2pfs.admin.status_verbs import EXPLAIN, Explanation, Placement
 from p2pfs.buckets.names import SCHEME
-from p2pfs.client.answers import (
-    Bucket,
-    Entry,
-    Explanation,
-    Listed,
-    PinRow,
-    Placement,
-    Removed,
-    Repinned,
-    Restored,
-    Room,
-    Snapshot,
-    Stat,
-    Unpinned,
-    Version,
-)
+from p2pfs.buckets.verbs import Bucket, ByBucket
+from p2pfs.client.answers import Listed, PinRow
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.crypt import is_link
-from p2pfs.formats.json_records import decode
-from p2pfs.protocol import wire
+from p2pfs.health.verbs import ROOM, Room
+from p2pfs.pins.verbs import (
+    LIST,
+    LIST_BUCKETS,
+    MAX_PAGE,
+    PAGE,
+    PINS,
+    REMOVE,
+    RESTORE,
+    SNAPSHOT,
+    STAT,
+    STATOBJECT,
+    UNPIN,
+    VERSIONS,
+    ByName,
+    ByRef,
+    Entry,
+    ListedPin,
+    PageRequest,
+    Removed,
+    RemoveRequest,
+    Restored,
+    Snapshot,
+    Stat,
+    Version,
+)
 
-FIRST_PAGE_ROWS, PAGE = 100, 1000
-"""Rows per request. The first page is small, so that a long listing starts to appear immediately."""
-Row = TypeVar("Row", bound=tuple[Any, ...])
+PAGE_ROWS = 100
+"""The first page is small, so that a long listing starts to appear immediately."""
+Row = TypeVar("Row", PinRow, Listed)
 
 
 def is_pattern(ref: str) -> bool:
@@ -46,7 +58,7 @@ def is_pattern(ref: str) -> bool:
 class NamesApi(ClientBase):
     """Operations on pins, versions, directories and buckets."""
 
-    def ls(self, ref: Ref, *, recursive: bool = False) -> ResponseStream[Entry, bytes]:
+    def ls(self, ref: Ref, *, recursive: bool = False) -> ResponseStream[Entry, None]:
         """Stream the entries of a directory. Raises UsageError if the REF is not a directory.
 
         For `s3://BUCKET/PREFIX`, list the objects with that prefix under their full keys. With `recursive`, each
@@ -59,52 +71,47 @@ class NamesApi(ClientBase):
             return ResponseStream(self._encrypted(ref).ls(recursive))
         if recursive:
             return ResponseStream(self._walk(self._deadline(), ref))
-        return self._calls.rows(self._deadline(), Entry, "LIST", ref)
+        return self._rows(LIST, ByRef(ref))
 
-    def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry, None, bytes]:
+    def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry, None, None]:
         from p2pfs.local.tree_walk import MAX_TREE_DEPTH
 
         if depth > MAX_TREE_DEPTH:
             raise errors.Refused(f"{path[:200]!r}: over {MAX_TREE_DEPTH} nested directories")
-        entries: Iterator[Entry] = self._calls.rows(deadline, Entry, "LIST", ref)
+        entries: Iterator[Entry] = self._calls.rows(deadline, LIST, ByRef(ref))
         while (entry := next(entries, None)) is not None:
             yield entry._replace(name=path + entry.name)
             if entry.type == "directory":
                 if isinstance(entries, ResponseStream):  # the node would not wait while a large subdirectory is listed
                     entries = iter(list(entries))
                 yield from self._walk(deadline, str(entry.cid), f"{path}{entry.name}/", depth + 1)
-        return b""
 
-    def buckets(self) -> ResponseStream[Bucket, bytes]:
+    def buckets(self) -> ResponseStream[Bucket, None]:
         """Stream all buckets, ordered by name."""
-        return self._calls.rows(self._deadline(), Bucket, "LIST", SCHEME)
+        return self._rows(LIST_BUCKETS, ByRef(SCHEME))
 
-    def pins(self, *, pattern: str | None = None) -> ResponseStream[PinRow, Any]:
+    def pins(self, *, pattern: str | None = None) -> ResponseStream[PinRow, None]:
         """Stream all pins, or those whose names match the glob `pattern`, newest first."""
-        if pattern is None:
-            return self._calls.rows(self._deadline(), PinRow, "PINS")
-        return ResponseStream(self._pages(PinRow, {"pattern": pattern}))
+        pins = self._rows(PINS, None) if pattern is None else self._pages(PageRequest(PAGE_ROWS, pattern=pattern))
+        return ResponseStream(_as(PinRow, pins))
 
     def names(self, *, pattern: str | None = None) -> ResponseStream[Listed, None]:
         """Stream the newest version of each name, and all unnamed pins, newest first."""
-        return ResponseStream(self._pages(Listed, {"newest": True, "pattern": pattern}))
+        return ResponseStream(_as(Listed, self._pages(PageRequest(PAGE_ROWS, newest=True, pattern=pattern))))
 
     def complete(self, start: str) -> list[str]:
         """Return up to a thousand names that begin with `start`, plus the last such name.
 
         The common prefix of the result is therefore that of all matching names.
         """
-        names = self._calls.query(self._deadline(), "PAGE", {"limit": PAGE, "begins": start}).get("names")
-        if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
-            raise errors.ProtocolError("invalid PAGE response: it has no names")
-        return names
+        return list(self._call(PAGE, PageRequest(MAX_PAGE, begins=start)).names)
 
     def history(self, name: str) -> ResponseStream[Listed, None]:
         """Stream the versions of a name, newest first, then its restorable removed versions. Raises NotFound."""
         def source() -> Generator[Listed, None, None]:
             has_rows = False
-            for request in ({"name": name}, {"name": name, "removed": True}):
-                for row in self._pages(Listed, request):
+            for is_removed in (False, True):
+                for row in _as(Listed, self._pages(PageRequest(PAGE_ROWS, name=name, removed=is_removed))):
                     has_rows = True
                     yield row
             if not has_rows:
@@ -120,27 +127,24 @@ class NamesApi(ClientBase):
         Each row is the version that `restore` would recover first. `pattern` filters the names by a glob. Objects in
         buckets are not included.
         """
-        return ResponseStream(self._pages(Listed, {"pattern": pattern, "removed": True}))
+        return ResponseStream(_as(Listed, self._pages(PageRequest(PAGE_ROWS, pattern=pattern, removed=True))))
 
-    def _pages(self, row_type: type[Row], request: Mapping[str, object]) -> Generator[Row, None, None]:
-        """Yield the rows of successive PAGE requests."""
-        deadline, after, limit = self._deadline(), None, FIRST_PAGE_ROWS
+    def _pages(self, request: PageRequest) -> Iterator[ListedPin]:
+        """Yield the rows of successive pages."""
+        deadline = self._deadline()
         while True:
-            response = self._calls.query(deadline, "PAGE", {"limit": limit, "after": after, **request})
-            rows, after = response.get("pins"), response.get("next")
-            if not isinstance(rows, list):
-                raise errors.ProtocolError("invalid PAGE response: it has no pins")
-            yield from (decode(row_type, row) for row in rows)
-            if after is None:
+            page = self._calls.call(deadline, PAGE, request)
+            yield from page.pins
+            if page.next is None:
                 return
-            limit = PAGE
+            request = request._replace(limit=MAX_PAGE, after=page.next)
 
-    def versions(self, name: str) -> ResponseStream[Version, bytes]:
+    def versions(self, name: str) -> ResponseStream[Version, None]:
         """Stream the pins of a name, newest first, with the data that each shares with its predecessor.
 
         Raises NotFound.
         """
-        return self._calls.rows(self._deadline(), Version, "VERSIONS", name)
+        return self._rows(VERSIONS, ByName(name))
 
     def stat(self, ref: Ref) -> Stat:
         """Return information about a root or a path inside it."""
@@ -148,17 +152,17 @@ class NamesApi(ClientBase):
         if is_link(ref):
             return self._encrypted(ref).stat()
         try:
-            return decode(Stat, self._calls.object(self._deadline(), "STAT", ref))
+            return self._call(STAT, ByRef(ref))
         except errors.Encrypted:
-            return decode(Stat, self._calls.object(self._deadline(), "STATOBJECT", ref))
+            return self._call(STATOBJECT, ByRef(ref))
 
     def room(self) -> Room:
         """Return the cluster's used and free space, and the space still taken by removed files."""
-        return decode(Room, self._calls.object(self._deadline(), "ROOM", "cluster"))
+        return self._call(ROOM, None)
 
     def explain(self, ref: Ref) -> ResponseStream[Placement, Explanation]:
         """Stream the intended and actual placement of each block. `.end` is the summary."""
-        return self._calls.explain(self._deadline(), self._node_ref(ref))
+        return self._rows(EXPLAIN, ByRef(self._node_ref(ref)))
 
     def remove(
         self, ref: Ref, *, keep_last: int = 0, older_than_s: float = 0, dry_run: bool = False, patterns: bool = False
@@ -171,22 +175,19 @@ class NamesApi(ClientBase):
         node_ref = self._node_ref(ref)
         if not (keep_last or older_than_s or dry_run):
             try:
-                return decode(Unpinned, self._calls.object(self._deadline(), "UNPIN", node_ref)).removed
+                return self._call(UNPIN, ByRef(node_ref)).removed
             except (errors.NotFound, errors.Unavailable):
                 if not (patterns and is_pattern(node_ref)):
                     raise
-        request = {
-            "ref": node_ref, "keep_last": int(keep_last), "older_than_s": float(older_than_s), "dry_run": bool(dry_run),
-            "patterns": bool(patterns),
-        }
-        return list(self._calls.rows(self._deadline(), Removed, "REMOVE", body=wire.dump_json(request)))
+        request = RemoveRequest(node_ref, int(keep_last), float(older_than_s), bool(dry_run), bool(patterns))
+        return list(self._rows(REMOVE, request))
 
     def snapshot(self, bucket: str) -> Snapshot:
         """Pin a bucket's current contents as a directory named `BUCKET@DATE`. No data is copied.
 
         Raises NotFound, and Refused if a key is not a valid path or an object has SSE-S3 or SSE-KMS.
         """
-        return self._calls.parts(self._deadline(), Snapshot, "SNAPSHOT", bucket).end
+        return self._call(SNAPSHOT, ByBucket(bucket))
 
     def restore(self, ref: Ref, *, dry_run: bool = False, patterns: bool = False) -> list[Restored]:
         """Undo `remove` while the blocks still exist, and replicate those that are under-replicated.
@@ -198,7 +199,8 @@ class NamesApi(ClientBase):
         node_ref, deadline = self._node_ref(ref), self._deadline()
         try:
             if dry_run:
-                return [Restored(row.cid, row.name) for row in self._pages(Listed, {"ref": node_ref, "removed": True})]
+                pins = self._pages(PageRequest(PAGE_ROWS, ref=node_ref, removed=True))
+                return [Restored(pin.cid, pin.name) for pin in pins]
             return self._restore(deadline, node_ref)
         except (errors.NotFound, errors.Unavailable):
             removed = (
@@ -222,4 +224,10 @@ class NamesApi(ClientBase):
         return restored
 
     def _restore(self, deadline: Deadline, ref: str) -> list[Restored]:
-        return self._calls.parts(deadline, Repinned, "RESTORE", ref).end.restored
+        return self._calls.call(deadline, RESTORE, ByRef(ref)).restored
+
+
+def _as(shape: type[Row], pins: Iterable[ListedPin]) -> Generator[Row, None, None]:
+    fields = attrgetter(*shape._fields)
+    for pin in pins:
+        yield shape._make(fields(pin))

@@ -6,46 +6,21 @@ import contextlib
 import os
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
+from p2pfs.buckets.master_keys import verbs
+from p2pfs.buckets.master_keys.verbs import KeyListing, KeyRequest, MasterKey
 from p2pfs.client import part_files
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.part_files import local_errors, local_path
-from p2pfs.client.reports import KeyWarning
-from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.formats.json_records import decode
-from p2pfs.protocol import wire
+from p2pfs.restore.verbs import KMS_REBIND, Rebound
 
 if TYPE_CHECKING:
     from p2pfs.buckets.master_keys.key_text import Key
 
 POLL_S = 0.5
-
-
-class MasterKey(NamedTuple):
-    """One version of a master key, without its secret."""
-
-    name: str
-    version: int
-    fingerprint: str
-    """Identifies the version in every cluster."""
-    state: str
-    """`current` for new objects, `earlier`, `rewrapping` while objects move to the current one, or `removed`."""
-    created: float
-    is_exported: bool
-    members: list[str]
-    """The members that responded and have it in their key files."""
-    erased_after: float | None = None
-    """For a removed version, the Unix time after which the members erase it."""
-
-
-class MasterKeys(NamedTuple):
-    """The versions that an operation concerns, and the warnings about all keys."""
-
-    versions: list[MasterKey]
-    warnings: list[KeyWarning]
 
 
 class ExportedKeys(NamedTuple):
@@ -69,27 +44,13 @@ class ImportedKeys(NamedTuple):
     """Whether the file is damaged, so that it may have had more keys."""
 
 
-class Rebound(NamedTuple):
-    """The versions of objects that got a new MAC of their parts, and those that could not."""
-
-    bound: int
-    refused: int
-    reasons: list[str]
-    """For the first that were refused, the name and the reason."""
-
-
-class _Export(NamedTuple):
-    keys: str
-    missing: list[str]
-
-
 @checks_arguments
 class MasterKeysApi(ClientBase):
     """Creates, lists, rotates, exports, imports and removes master keys."""
 
-    def list_master_keys(self) -> MasterKeys:
+    def list_master_keys(self) -> KeyListing:
         """Return all versions of all master keys."""
-        return decode(MasterKeys, self._ask_kms(self._deadline(), do="list"))
+        return self._call(verbs.KMS_LIST, None)
 
     def new_master_key(self, name: str, *, material: bytes | None = None) -> MasterKey:
         """Create a master key, at random or from 32 given bytes.
@@ -98,12 +59,12 @@ class MasterKeysApi(ClientBase):
         """
         from p2pfs.buckets.master_keys import key_text, wrapping
 
-        request = {"do": "new", "name": wrapping.key_name(name)}
+        request = KeyRequest(wrapping.key_name(name))
         if material is not None:
             if len(material) != wrapping.KEY_BYTES:
                 raise errors.UsageError(f"a master key has {wrapping.KEY_BYTES} bytes, not {len(material)}")
-            request["keys"] = key_text.encode([key_text.Key(request["name"], 1, material)]).decode()
-        return self._one_version(self._deadline(), **request)
+            request = request._replace(keys=key_text.encode([key_text.Key(request.name, 1, material)]).decode())
+        return _first(self._call(verbs.KMS_NEW, request))
 
     def rotate_master_key(
         self, name: str, *, wait: bool = False, progress: Callable[[MasterKey], None] | None = None
@@ -113,13 +74,13 @@ class MasterKeysApi(ClientBase):
         `wait` waits for that, and meanwhile calls `progress` with the new version twice a second.
         """
         deadline = self._deadline()
-        new = self._one_version(deadline, do="rotate", name=name)
+        new = _first(self._calls.call(deadline, verbs.KMS_ROTATE, KeyRequest(name)))
         while wait:
             deadline.wait_s()
             if progress:
                 progress(new)
             time.sleep(POLL_S)
-            versions = decode(MasterKeys, self._ask_kms(deadline, do="list")).versions
+            versions = self._calls.call(deadline, verbs.KMS_LIST, None).versions
             wait = any((it.name, it.state) == (new.name, "rewrapping") for it in versions)
         return new
 
@@ -129,7 +90,7 @@ class MasterKeysApi(ClientBase):
         Raises NotFound, and Refused while an object uses it or a bucket names it.
         """
         number = None if version is None else int(version)
-        return decode(MasterKeys, self._ask_kms(self._deadline(), do="remove", name=name, version=number)).versions
+        return self._call(verbs.KMS_REMOVE, KeyRequest(name, number)).versions
 
     def export_master_keys(
         self, path: str | os.PathLike[str], *, encrypt: bool = False, force: bool = False
@@ -151,7 +112,7 @@ class MasterKeysApi(ClientBase):
             part_files.check_target(target, "file", force)
         passphrase = self._secrets.passphrase() if encrypt else None
         deadline = self._deadline()
-        export = decode(_Export, self._ask_kms(deadline, do="export"))
+        export = self._calls.call(deadline, verbs.KMS_EXPORT, None)
         keys = key_text.parse(export.keys.encode()).keys
         if not keys:
             raise errors.NotFound("no reachable member has a master key; nothing was written")
@@ -161,7 +122,7 @@ class MasterKeysApi(ClientBase):
         set_aside = _set_aside(target) if is_unknown else ""
         part_files.write_private(target, data, force)
         with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):  # no majority: only the warning stays
-            self._ask_kms(deadline, do="exported", fingerprints=[key.fingerprint for key in keys])
+            self._calls.call(deadline, verbs.KMS_EXPORTED, verbs.Fingerprints([key.fingerprint for key in keys]))
         return ExportedKeys(target, len(keys), export.missing, set_aside=set_aside)
 
     def _may_replace(self, path: str, keys: list[Key]) -> bool:
@@ -215,8 +176,7 @@ class MasterKeysApi(ClientBase):
                 f"{source} has no intact master key; is it from `p2pfs-cli s3 kms export`, and saved as UTF-8?"
             )
         text = key_text.encode(keys).decode()
-        response = self._ask_kms(self._deadline(), do="import", keys=text, recovery_keys=recovery_keys)
-        added = decode(MasterKeys, response).versions
+        added = self._call(verbs.KMS_IMPORT, verbs.KeyImport(text, tuple(recovery_keys))).versions
         known = {key.fingerprint for key in keys} - {it.fingerprint for it in added}
         return ImportedKeys(added, len(known), not is_intact)
 
@@ -225,16 +185,7 @@ class MasterKeysApi(ClientBase):
 
         The node reads each, and compares it with its ETag. Raises NotFound, UsageError.
         """
-        return decode(Rebound, self._ask_kms(self._deadline(), do="rebind", name=scope))
-
-    def _one_version(self, deadline: Deadline, **request: Any) -> MasterKey:
-        versions = decode(MasterKeys, self._ask_kms(deadline, **request)).versions
-        if not versions:
-            raise errors.ProtocolError("the response to KMS has no master key")
-        return versions[0]
-
-    def _ask_kms(self, deadline: Deadline, **request: Any) -> dict[str, Any]:
-        return wire.parse_json(self._calls.stream(deadline, "KMS", body=wire.dump_json(request)).end, dict)
+        return self._call(KMS_REBIND, KeyRequest(scope))
 
 
 def _set_aside(path: str) -> str:
@@ -242,3 +193,9 @@ def _set_aside(path: str) -> str:
     with local_errors(path):
         part_files.publish(path, aside, force=False)
     return aside
+
+
+def _first(listing: KeyListing) -> MasterKey:
+    if not listing.versions:
+        raise errors.ProtocolError("the response to KMS has no master key")
+    return listing.versions[0]

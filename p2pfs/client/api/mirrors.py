@@ -4,20 +4,17 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import Any
 
-from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments
+from p2pfs.client.rpc.calls import OnProgress
 from p2pfs.formats.json_records import decode
-from p2pfs.mirror.reports import MirrorEntry, MirrorResult, MirrorState
+from p2pfs.mirror.verbs import LIST_MIRRORS, MIRRORS, Command, MirrorEntry, MirrorResult, MirrorState
 from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import Progress
 
 OnEntry = Callable[[MirrorEntry], None]
-
-
-class _Mirrors(NamedTuple):
-    mirrors: list[MirrorState]
 
 
 @checks_arguments
@@ -45,7 +42,7 @@ class MirrorsApi(ClientBase):
 
     def mirrors(self) -> list[MirrorState]:
         """Return this cluster's mirrors."""
-        return decode(_Mirrors, self._calls.query(self._deadline(), "MIRRORS", {"do": "list"})).mirrors
+        return self._call(LIST_MIRRORS, None).mirrors
 
     def list_mirror(self, name: str, report: OnEntry, *, removed: bool = False) -> MirrorState:
         """Report a mirror's buckets, access keys, pins and failures, or else all that it retains."""
@@ -100,16 +97,16 @@ class MirrorsApi(ClientBase):
         return self._ask_mirror("remove", name, force=bool(force), discard_copy=bool(discard_copy)).mirror
 
     def _ask_mirror(
-        self, do: str, name: str, report: OnEntry | None = None, progress: OnProgress | None = None, **fields: object
+        self, do: Any, name: str, report: OnEntry | None = None, progress: OnProgress | None = None, **fields: Any
     ) -> MirrorResult:
-        parts = self._calls.stream(self._deadline(), "MIRRORS", body=wire.dump_json({"do": do, "name": name, **fields}))
+        parts = self._calls.stream(self._deadline(), MIRRORS, Command(do, name, **fields))
         for part in parts:
             row = wire.parse_json(part, dict)
             if report and "outcome" in row:
                 report(decode(MirrorEntry, row))
             elif progress and "bytes" in row:
-                progress(decode(Progress, row | {"size": None}))
-        return wire.decode_body(MirrorResult, parts.end)
+                progress(decode(Progress, row))
+        return parts.end
 
 
 def _ms(seconds: float | None) -> int | None:

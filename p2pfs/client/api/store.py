@@ -5,15 +5,21 @@ from __future__ import annotations
 import os
 import warnings
 from collections.abc import Sequence
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME
-from p2pfs.client.answers import Imported, OnProgress
 from p2pfs.client.api.buckets import BucketsApi
-from p2pfs.client.argument_checks import checks_arguments
+from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
+from p2pfs.client.rpc.calls import OnProgress
 from p2pfs.client.upload.receipts import Stored
+from p2pfs.formats.crypt import is_link
 from p2pfs.local.file_selection import FileSelection
+from p2pfs.pins.verbs import Imported, StoreOptions
+from p2pfs.protocol.verbs import Progress
+
+if TYPE_CHECKING:
+    from p2pfs.client.upload.send import ReuseOptions
 
 
 @checks_arguments
@@ -26,13 +32,18 @@ class StoreApi(BucketsApi):
         progress: OnProgress | None = None, exclude: str | Sequence[str] = (),
         exclude_from: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] = (), one_file_system: bool = False,
         strict: bool = True, preserve: bool | None = None, keep: int | None = None, expires_s: float | None = None,
-        sha256: bool = True, parity: str | None = None,
+        sha256: bool = True, parity: str | None = None, like: Ref | None = None, rehash: bool = False,
+        on_compare: OnProgress | None = None,
     ) -> Stored:
         """Store and pin a file, a directory tree or the rest of a binary file object.
 
         Returns once every block and the pin are durable on write_quorum nodes. `name` defaults to the last component of
         the path. A file object without a descriptor must produce data at least once a minute. With `dry_run`, the
         result only reports what would be new.
+
+        Of a path, only what the cluster lacks is sent (docs/internals/DELTA.md). It is compared with the name's newest
+        version, or with the REF `like`. `on_compare` gets the progress of reading it for that. Files whose size, times
+        and inode are as at the last store are not read, unless `rehash` is set.
 
         `parity` is an erasure code such as "4+2", or "off" for replicas (docs/internals/PARITY.md). Give it or
         `replicas`; without either, `[cluster] parity` applies.
@@ -67,49 +78,59 @@ class StoreApi(BucketsApi):
         from p2pfs.client.upload.exclude import build_selection
 
         if preserve is None and isinstance(source, (str, os.PathLike)):
-            preserve = getattr(self._secrets.settings, "preserve", False)
+            preserve = self._secrets.settings.preserve
         selection = build_selection(source, exclude, exclude_from, one_file_system, strict, bool(preserve), dry_run)
-        options = {
-            "name": name, "replicas": replicas, "chunker": chunker, "hash": hash, "dry_run": bool(dry_run) or None,
-            "keep": keep, "expires_s": expires_s, "sha256": None if sha256 else False, "parity": parity,
-        }
+        options = StoreOptions(
+            name or "", replicas, parity, chunker, hash, bool(dry_run), sha256=bool(sha256), keep=keep,
+            expires_s=expires_s
+        )
+        progress = (reports := _Reports(progress)).callback
+        like = None if like is None else ref_text(like)
+        if is_link(like):  # a node must not see its key
+            raise errors.UsageError("the version to compare with is encrypted, so nothing of it can be reused")
+        reuse = send.ReuseOptions(like, bool(rehash), self._secrets.settings.chunker, on_compare)
         if name is not None and name.startswith(SCHEME) and not self._is_pin_name(name):
-            return self._store_object(source, name, options, encrypt, progress)
+            return reports.end(self._store_object(source, name, options, encrypt, progress, reuse))
         key_source = self._secrets.key_source(encrypt)
         if key_source is not None:
             from p2pfs.client.upload import encrypt as upload_encrypt
 
+            _check_encrypted(reuse)
             stored = upload_encrypt.store(
                 self._calls, source, options, self._secrets, key_source, self._deadline(), progress, selection
             )
         else:
-            stored = send.store(self._calls, source, options, self._deadline(), progress, selection)
+            if name is None and isinstance(source, (str, os.PathLike)):
+                options = options._replace(name=send.default_name(source))
+            stored = send.store(self._calls, source, options, self._deadline(), progress, selection, reuse)
         for pattern in stored.unmatched:
             if pattern.is_mistake:
                 warnings.warn(pattern.reason, stacklevel=3)  # the caller, above the argument checks
-        return stored
+        return reports.end(stored)
 
     def _store_object(
-        self, source: str | os.PathLike[str] | IO[bytes], name: str, options: dict[str, Any],
-        encrypt: bool | str | None, progress: OnProgress | None,
+        self, source: str | os.PathLike[str] | IO[bytes], name: str, options: StoreOptions,
+        encrypt: bool | str | None, progress: OnProgress | None, reuse: ReuseOptions,
     ) -> Stored:
         from p2pfs.client.upload import send
 
         if self._secrets.key_source(encrypt) is not None:
             raise errors.UsageError("encrypted content cannot be an object: S3 clients could not read it")
-        if options["keep"] is not None or options["expires_s"] is not None:
+        if options.keep is not None or options.expires_s is not None:
             raise errors.UsageError("expiry and version limits of objects are set by a rule of their bucket")
-        if options["parity"] is not None:
+        if options.parity is not None:
             raise errors.UsageError("the parity of objects is a setting of their bucket")
         name = send.object_name(source, name)
-        options |= {"name": "", "pinned": False}
+        options = options._replace(name="", pinned=False)
         selection = FileSelection()
-        if self._encrypts(name, options["chunker"]):
+        if self._encrypts(name, options.chunker):
             from p2pfs.client.upload.encrypt import store_object
 
+            _check_encrypted(reuse)
             return store_object(self._calls, source, name, options, self._deadline(), progress, selection)
-        stored = send.store(self._calls, source, options, self._deadline(), progress, selection)
-        if not options["dry_run"]:
+        reuse = reuse._replace(object_name=name)
+        stored = send.store(self._calls, source, options, self._deadline(), progress, selection, reuse)
+        if not options.dry_run:
             name = send.link_object(self._calls, stored.cid, name, selection.is_root_private, self._deadline())
         return stored._replace(name=name)
 
@@ -120,5 +141,28 @@ class StoreApi(BucketsApi):
         """Import the blocks of a CARv1 and pin its roots. Raises Malformed, Corrupt and what `store` raises."""
         from p2pfs.client.upload import send
 
-        options = {"name": name, "replicas": replicas, "parity": parity}
+        options = StoreOptions(name or "", replicas, parity)
         return send.import_car(self._calls, file, options, self._deadline(), progress)
+
+
+class _Reports:
+    """Passes progress on, and sees to it that it reaches its end: the node reports only every half second."""
+
+    def __init__(self, progress: OnProgress | None) -> None:
+        self._progress, self._done = progress, -1
+        self.callback = None if progress is None else self._report
+
+    def _report(self, progress: Progress) -> None:
+        assert self._progress is not None
+        self._done = progress.bytes
+        self._progress(progress)
+
+    def end(self, stored: Stored) -> Stored:
+        if self._progress is not None and self._done < stored.size:
+            self._progress(Progress(stored.size, stored.size))
+        return stored
+
+
+def _check_encrypted(reuse: ReuseOptions) -> None:
+    if reuse.like is not None:
+        raise errors.UsageError("encrypted content cannot be compared with another version, so all of it is sent")

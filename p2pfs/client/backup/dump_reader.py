@@ -13,10 +13,11 @@ from collections.abc import Iterator
 from typing import IO, Any
 
 from p2pfs import errors
-from p2pfs.backup import ledger_merge
 from p2pfs.ledger.rows import Row, RowKey
 from p2pfs.ledger.storage import ledger_dump
 from p2pfs.ledger.storage.ledger_dump import DIGEST_MASK, MAX_LINE_BYTES, DumpCheckpoint
+from p2pfs.restore import ledger_merge
+from p2pfs.restore.pin_rows import PIN
 
 _WHERE_KEY = "(bucket, key, kind, version) = (?, ?, ?, ?)"
 
@@ -118,7 +119,7 @@ class Dump:
 
     def _select(self, condition: str) -> Iterator[Row]:
         query = f"SELECT kind, bucket, key, version, seq, value FROM rows WHERE {condition}"  # noqa: S608
-        for *row_key, seq, value in self._db.execute(query, (ledger_merge.PIN,)):
+        for *row_key, seq, value in self._db.execute(query, (PIN,)):
             if not ledger_merge.is_transient(row_key[0]):
                 yield Row(RowKey(*row_key), seq, value.decode("utf-8", "surrogatepass"))
 

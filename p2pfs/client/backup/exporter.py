@@ -4,30 +4,37 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import functools
 import os
 import sqlite3
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.access.key_format import KEY_KINDS
-from p2pfs.backup import ledger_merge
-from p2pfs.backup.ledger_merge import PIN
+from p2pfs.backup.verbs import DUMP
+from p2pfs.base.thread_pool import ThreadPool
 from p2pfs.buckets.master_keys.registry import with_wrapped_keys
 from p2pfs.buckets.rows import BUCKET, OBJECT, VERSION
-from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.backup.directory_layout import BackupFolder, block_name
 from p2pfs.client.backup.dump_reader import Dump, read_dump, temporary_database
-from p2pfs.client.backup.results import Exported, OnRow, RowResult
+from p2pfs.client.backup.results import Exported, OnRow
 from p2pfs.client.part_files import sync_folder
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.resumption import Diverged
+from p2pfs.client.rpc.routes import MAX_REPEATS
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.branch import BlockLoader
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.ledger.rows import Row, value_of
+from p2pfs.pins.verbs import BLOCK, READS, ByCid
 from p2pfs.protocol import block_batch, wire
+from p2pfs.protocol.verbs import Progress
+from p2pfs.restore import ledger_merge
+from p2pfs.restore.pin_rows import PIN
+from p2pfs.restore.verbs import RowResult
 
 THREADS = 4
 MAX_PENDING = 16
@@ -42,9 +49,7 @@ def export(
 ) -> Exported:
     """Implement `Client.export_buckets`. Also raises OSError."""
     with folder.open_export(content) as fd, temporary_database() as db:
-        with open(fd, "wb", closefd=False) as file:
-            file.writelines(calls.stream(deadline, "DUMP"))
-        os.fsync(fd)
+        _save_dump(calls, deadline, fd)
         copier = BlockCopier(calls, deadline, folder, db, progress)
         missing = 0
         with read_dump(folder.new_dump) as dump:
@@ -53,11 +58,7 @@ def export(
             for row, reason in copier.copy(dump, trust_sizes) if content else ():
                 missing += 1
                 if report is not None:
-                    report(
-                        RowResult(
-                            **ledger_merge.describe(row), outcome=ledger_merge.MISSING, reason=reason, displaced=0
-                        )
-                    )
+                    report(RowResult(*ledger_merge.describe(row), ledger_merge.MISSING, reason))
         folder.publish(is_complete=not warning)
         warnings = (
             [f"the export may be incomplete, and is saved as {folder.incomplete_dump}: {warning}"] if warning else []
@@ -80,6 +81,21 @@ def export(
         copier.new_bytes, missing, *removed, warnings, master_keys=sorted(master_keys), pins=kinds[PIN],
         replaced_blocks=copier.replaced_blocks,
     )
+
+
+def _save_dump(calls: Calls, deadline: Deadline, fd: int) -> None:
+    """A dump has its own time and snapshot, so after a node's failure it is written anew."""
+    with open(fd, "wb", closefd=False) as file:
+        for left in reversed(range(MAX_REPEATS)):
+            try:
+                file.writelines(calls.stream(deadline, DUMP, None))
+                break
+            except Diverged:
+                if not left:
+                    raise
+                file.seek(0)
+                file.truncate()
+    os.fsync(fd)
 
 
 def _verify_earlier(copier: BlockCopier, path: str) -> list[str]:
@@ -248,22 +264,20 @@ class BlockCopier:
     def _load_branch(self, cid: CID) -> bytes:
         with contextlib.suppress(*UNREADABLE):
             return self._folder.read(cid)
-        is_damaged, data = self._folder.block_size(cid) is not None, self._calls.request(self._deadline, "BLOCK", cid)
+        is_damaged, data = self._folder.block_size(cid) is not None, self._calls.call(self._deadline, BLOCK, ByCid(cid))
         self._folder.write(cid, data)
         self._count(_Fetched([len(data)], {}, is_damaged))
         return data
 
     def _run(self, job: Callable[[list[CID]], _Fetched], batches: Iterator[list[CID]]) -> None:
-        threads, pending = ThreadPoolExecutor(THREADS, "p2pfs-export"), collections.deque[Future[_Fetched]]()
-        try:
+        pending = collections.deque[Future[_Fetched]]()
+        with ThreadPool(THREADS, "p2pfs-export") as threads:
             for cids in batches:
-                pending.append(threads.submit(job, cids))
+                pending.append(threads.submit(functools.partial(job, cids)))
                 if len(pending) > MAX_PENDING:
                     self._count(pending.popleft().result())
             for future in pending:
                 self._count(future.result())
-        finally:
-            threads.shutdown(cancel_futures=True)
 
     def _verify(self, cids: list[CID]) -> _Fetched:
         damaged = []
@@ -279,12 +293,12 @@ class BlockCopier:
         fetched: dict[CID, memoryview] = {}
         if len(cids) > 1:
             with contextlib.suppress(*UNREADABLE):  # fall back to one request per block
-                body = self._calls.request(self._deadline, "READS", body=block_batch.pack_cids(cids))
+                body = self._calls.call(self._deadline, READS, block_batch.pack_cids(cids))
                 fetched = dict(block_batch.unpack(memoryview(body)))
         result = _Fetched([], {})
         for cid in cids:
             try:
-                data = fetched[cid] if cid in fetched else self._calls.request(self._deadline, "BLOCK", cid)
+                data = fetched[cid] if cid in fetched else self._calls.call(self._deadline, BLOCK, ByCid(cid))
                 self._folder.write(cid, data)
                 result.sizes.append(len(data))
             except UNREADABLE as error:

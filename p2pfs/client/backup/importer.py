@@ -7,25 +7,27 @@ import contextlib
 import itertools
 import os
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.backup import ledger_merge
-from p2pfs.backup.ledger_merge import KEPT, MINOR_DIFFERENCE, MISSING, Scope
 from p2pfs.buckets.master_keys import registry
 from p2pfs.buckets.names import SCHEME
 from p2pfs.buckets.rows import BUCKET, PARITY, parity_row_key
-from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.backup.directory_layout import BackupFolder
 from p2pfs.client.backup.dump_reader import read_dump
-from p2pfs.client.backup.results import Merged, OnRow, RowResult
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.backup.results import Merged, OnRow
+from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
+from p2pfs.client.rpc.routes import Route
 from p2pfs.formats.ipld import car, dag
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.ledger.rows import Row, RowKey
+from p2pfs.pins.verbs import IMPORT, Imported, StoreOptions
 from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import Progress
+from p2pfs.restore import ledger_merge
+from p2pfs.restore.ledger_merge import KEPT, MINOR_DIFFERENCE, MISSING, Scope
+from p2pfs.restore.verbs import DISPLACED, LOAD, LoadRequest, RowResult
 
 BATCH_BYTES = 512 * 1024
 
@@ -34,7 +36,7 @@ class OutcomeCounter:
     """Counts the outcomes of one run."""
 
     def __init__(self, report: OnRow | None) -> None:
-        self.history = ledger_merge.DISPLACED + os.urandom(4).hex()
+        self.history = DISPLACED + os.urandom(4).hex()
         """The conflict history for the rows that this run displaces."""
         self._counts: collections.Counter[str] = collections.Counter()
         self._report = report
@@ -107,12 +109,8 @@ class Importer:
                 self._counter.add(result)
 
     def _load(self, rows: list[Row], force: bool, is_partial: bool) -> list[RowResult]:
-        request = {
-            "rows": [row.to_wire() for row in rows], "force": force, "partial": is_partial,
-            "displaced": self._counter.history,
-        }
-        response = self._calls.stream(self._deadline, "LOAD", body=wire.dump_json(request)).end
-        results = wire.decode_body(_LoadResponse, response).rows
+        request = LoadRequest([row.to_wire() for row in rows], self._counter.history, force, is_partial)
+        results = self._calls.call(self._deadline, LOAD, request).rows
         if len(results) != len(rows):
             raise errors.ProtocolError(f"the node reports {len(results)} outcomes for {len(rows)} rows")
         return results
@@ -122,7 +120,7 @@ class Importer:
 
         Blocks missing from the backup are skipped: the cluster may have them, and LOAD reports if it does not.
         """
-        with open_request(self._calls, "IMPORT", {}, self._deadline, None) as out:
+        with open_request(self._calls, IMPORT, StoreOptions(), self._deadline, None, route=Route.ONCE) as out:
             out.buffer_record("PART", body=car.header([]))
             for root in roots:
                 with contextlib.suppress(_Unreadable, errors.Malformed):
@@ -139,7 +137,7 @@ class Importer:
         except (errors.NotFound, errors.Corrupt):
             raise _Unreadable from None
 
-    def _send(self, out: RequestStream, cid: CID, data: bytes) -> None:
+    def _send(self, out: RequestStream[Imported], cid: CID, data: bytes) -> None:
         frame = car.frame(cid, data) + data
         for start in range(0, len(frame), wire.MAX_PART):
             out.buffer_record("PART", body=frame[start : start + wire.MAX_PART])
@@ -150,10 +148,6 @@ class Importer:
 
 class _Unreadable(Exception):
     """A block of the backup is missing or corrupt. This class distinguishes that from errors returned by the node."""
-
-
-class _LoadResponse(NamedTuple):
-    rows: list[RowResult]
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:

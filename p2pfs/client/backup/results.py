@@ -5,19 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-
-class RowResult(NamedTuple):
-    """The outcome for one bucket, access key, object or version."""
-
-    kind: str
-    """`bucket`, `key` (an access key), `object`, `version` or `pin`; for conflicts also `upload` or `part`."""
-    name: str
-    version_id: str
-    outcome: str
-    """The name of a count in `Merged`."""
-    reason: str = ""
-    displaced: int = 0
-
+from p2pfs.restore.verbs import RowResult
 
 OnRow = Callable[[RowResult], None]
 
@@ -70,24 +58,3 @@ class Merged(NamedTuple):
     kept_settings: int = 0
     """The buckets whose settings an import was to restore, and did not. Their rows also count as `kept`. One that
     differs only in its tags, notifications or quota counts only there."""
-
-
-class Conflict(NamedTuple):
-    """An acknowledged change that exists only in a discarded history."""
-
-    history: str
-    kind: str
-    name: str
-    version_id: str
-    change: str
-    """`write`, `delete-marker` or `remove`."""
-    cid: str | None
-    size: int
-    written: float | None
-
-
-class LeaderInfo(NamedTuple):
-    """The Raft leader, which orders changes to buckets."""
-
-    id: str
-    name: str

@@ -4,54 +4,25 @@ from __future__ import annotations
 
 import os
 import stat
-from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO
 
 from p2pfs import errors
 from p2pfs.client.download import decrypt, matching_ranges
-from p2pfs.client.download.dir_blocks import fetch_batch
-from p2pfs.client.download.get import Resolved
+from p2pfs.client.download.dir_blocks import RecentBlocks
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.remote_file import MAX_WINDOW_BYTES
 from p2pfs.client.download.update_directory import DirUpdate
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.tally import Tally
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.ipld.tree_change import Change
 from p2pfs.formats.ipld.tree_diff import TreeDiff
 from p2pfs.local import tree_walk
 from p2pfs.local.file_selection import FileSelection
-
-MAX_CACHED_BLOCKS = 64
-
-
-class RecentBlocks:
-    """A `BlockLoader` that keeps the last blocks, and can fetch several in one request."""
-
-    def __init__(self, calls: Calls, deadline: Deadline) -> None:
-        self._calls = calls
-        self._deadline = deadline
-        self._load = matching_ranges.loader(calls, deadline)
-        self._blocks: OrderedDict[Multihash, bytes] = OrderedDict()
-
-    def __call__(self, cid: CID) -> bytes:
-        """Return a verified block."""
-        block = self._blocks.pop(cid.multihash, None) or self._load(cid)
-        self._keep({cid.multihash: block})
-        return block
-
-    def prefetch(self, cids: list[CID]) -> None:
-        """Fetch branches that are about to be loaded."""
-        missing = [cid for cid in cids if cid.multihash not in self._blocks and not cid.is_identity]
-        self._keep(fetch_batch(self._calls, self._deadline, missing))
-
-    def _keep(self, blocks: dict[Multihash, bytes]) -> None:
-        self._blocks.update(blocks)
-        while len(self._blocks) > MAX_CACHED_BLOCKS:
-            self._blocks.popitem(last=False)
+from p2pfs.pins.verbs import Resolved
 
 
 def compare_stored(calls: Calls, old: CID, new: CID, deadline: Deadline) -> Iterator[Change]:
@@ -64,7 +35,7 @@ def compare_local(calls: Calls, root: Resolved, path: str, deadline: Deadline) -
     """Return the changes that would make a local path equal to stored content."""
     check_same_type(root.type, path)
     if root.type == "directory":
-        return DirUpdate(calls, deadline, None, None).compare(root.cid, path)
+        return DirUpdate(calls, deadline, Tally(deadline), None).compare(root.cid, path)
     load = matching_ranges.loader(calls, deadline)
     return compare_file(path, root.size, lambda size: matching_ranges.block_ranges(load, root.cid, size))
 
@@ -97,7 +68,9 @@ def compare_file(path: str, size: int | None, ranges: Callable[[int], Iterable[B
     """Compare a local file's content with the hashes of a stored file, up to the first difference."""
     with open(path, "rb", buffering=0) as file:
         fd = file.fileno()
-        is_same = os.fstat(fd).st_size == size and all(part.is_valid_in(fd) for part in ranges(size))
+        is_same = os.fstat(fd).st_size == size and all(
+            data is not None for _, data in matching_ranges.read_all(fd, ranges(size))
+        )
     return [] if is_same else [Change.of("changed", (), "file")]
 
 

@@ -5,21 +5,22 @@ from __future__ import annotations
 import os
 import tempfile
 from collections.abc import Callable, Iterator
-from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import TYPE_CHECKING
 
 from p2pfs import errors
-from p2pfs.client.answers import OnProgress, ReadEnd
-from p2pfs.client.download.get_file import ByteCounter, write_at
+from p2pfs.client.download.get_file import syncing_behind, write_at
+from p2pfs.client.map_ahead import THREADS
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.thread_map import THREADS, map_ordered
+from p2pfs.client.tally import OnBytes
+from p2pfs.client.thread_map import map_ordered
 from p2pfs.formats.crypt import directory_index, segments
 from p2pfs.formats.crypt.directory_index import IndexRow
 from p2pfs.formats.crypt.encrypted_content import Decryption, EncryptedContent, ReadStored
-from p2pfs.formats.crypt.segments import HEADER_BYTES
+from p2pfs.formats.crypt.segments import HEADER_BYTES, SEGMENT_BYTES, Cipher, Segment
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.pins.verbs import OBJECTKEY, READ, ByRef, ReadRange
 
 if TYPE_CHECKING:
     from p2pfs.client.download.matching_ranges import BlockRange
@@ -28,16 +29,13 @@ if TYPE_CHECKING:
 SPOOL_BYTES = 1024 * 1024
 """Bytes of an encrypted index kept in memory. A larger one spills to an anonymous temporary file."""
 
-FLUSH_BYTES = 64 * 1024 * 1024
-"""A download is synced in the background at this interval, so the final sync has little left to do."""
-
 
 def find_file(calls: Calls, ref: str, key: bytes, deadline: Deadline, size: int | None = None) -> EncryptedContent:
     """Look up the encrypted file at a node's REF. Raises Corrupt if it is not one, or its size is not `size`.
 
     Its size is the node's word until the last segment is decrypted.
     """
-    parts = calls.parts(deadline, ReadEnd, "READ", ref, 0, HEADER_BYTES)
+    parts = calls.stream(deadline, READ, ReadRange(ref, 0, HEADER_BYTES))
     header = b"".join(parts)
     file = EncryptedContent.of(parts.end.cid, [segments.plaintext_size(parts.end.size)], key)
     file.cipher(lambda *_: [header], next(file.streams()))
@@ -48,12 +46,12 @@ def find_file(calls: Calls, ref: str, key: bytes, deadline: Deadline, size: int 
 
 def find_object(calls: Calls, ref: str, deadline: Deadline) -> EncryptedContent:
     """Look up an object for which the node raised Encrypted. Raises Encrypted again for SSE-C."""
-    return EncryptedContent.from_wire(calls.object(deadline, "OBJECTKEY", ref))
+    return EncryptedContent.from_wire(calls.call(deadline, OBJECTKEY, ByRef(ref)))
 
 
 def stored_reader(calls: Calls, file: EncryptedContent, deadline: Deadline) -> ReadStored:
     """Return a function that reads ranges of the ciphertext."""
-    return partial(calls.parts, deadline, ReadEnd, "READ", str(file.cid))
+    return lambda offset, length: calls.stream(deadline, READ, ReadRange(str(file.cid), offset, length))
 
 
 def read(
@@ -76,32 +74,39 @@ def _decrypt_to(fd: int, job: Decryption, out: memoryview) -> memoryview:
 
 
 def block_ranges(calls: Calls, file: EncryptedContent, load: BlockLoader, deadline: Deadline) -> Iterator[BlockRange]:
-    """Yield the ranges by which a local file can be compared with the plaintext."""
+    """Yield the ranges by which a local file can be compared with the plaintext: each must encrypt to its block."""
     from p2pfs.client.download import matching_ranges  # only needed to compare and to resume
 
-    return matching_ranges.encrypted_ranges(load, file, stored_reader(calls, file, deadline))
+    leaves, read = matching_ranges.block_ranges(load, file.cid, file.stored_size), stored_reader(calls, file, deadline)
+    for stream in file.streams():
+        cipher = file.cipher(read, stream)
+        for segment in segments.segments(stream.size):
+            leaf = next(leaves, None)
+            leaf = leaf and leaf._replace(start=leaf.start - stream.offset)
+            verify = partial(_encrypts_to, leaf, segment, cipher)
+            yield matching_ranges.BlockRange(stream.start + segment.start, segment.length, verify)
+
+
+def _encrypts_to(leaf: BlockRange | None, segment: Segment, cipher: Cipher, plain: memoryview) -> bool:
+    if leaf is None or (leaf.start, leaf.length) != (segment.cipher_start, segment.cipher_length):
+        return False  # another program stored it with different block sizes
+    # This ciphertext is only compared and never leaves the process, so reusing the nonce is safe.
+    return leaf.verify(cipher.encrypt(segment, plain, memoryview(bytearray(SEGMENT_BYTES))))
 
 
 def read_into(
-    calls: Calls, file: EncryptedContent, fd: int, deadline: Deadline, progress: OnProgress | None,
-    threads: int = THREADS,
+    calls: Calls, file: EncryptedContent, fd: int, deadline: Deadline, on_bytes: OnBytes, threads: int = THREADS
 ) -> None:
     """Write the plaintext to `fd`, keeping existing data that is already correct.
 
     After a failure, calling it again resumes the download.
     """
-    counter, flushed = ByteCounter(file.size, deadline, progress), 0
-    flush: Future[None] | None = None
     try:
-        # The thread starts with the first flush, so small files never need it.
-        with ThreadPoolExecutor(1, "flush") as pool:
-            for start, stop in _missing_ranges(calls, file, fd, deadline, counter.advance):
+        with syncing_behind(fd) as on_written:
+            for start, stop in _missing_ranges(calls, file, fd, deadline, lambda count: on_bytes(count, True)):
                 for piece in read(calls, file, start, stop - start, deadline, fd, threads):
-                    counter.advance(len(piece))
-                    if counter.done - flushed >= FLUSH_BYTES and (flush is None or flush.done()):
-                        _check_flush(flush)
-                        flush, flushed = pool.submit(os.fdatasync, fd), counter.done
-        _check_flush(flush)
+                    on_bytes(len(piece), False)
+                    on_written(len(piece))
         os.ftruncate(fd, file.size)
     except BaseException as error:
         # Nothing can be resumed: a partial block cannot be verified, and corrupt content will not decrypt on a retry.
@@ -111,7 +116,7 @@ def read_into(
 
 
 def _missing_ranges(
-    calls: Calls, file: EncryptedContent, fd: int, deadline: Deadline, on_valid: Callable[[int], None]
+    calls: Calls, file: EncryptedContent, fd: int, deadline: Deadline, on_valid: Callable[[int], object]
 ) -> Iterator[tuple[int, int]]:
     """Yield the ranges to fetch. An empty file still yields one range, which authenticates its size."""
     if os.fstat(fd).st_size and file.size:
@@ -124,19 +129,13 @@ def _missing_ranges(
     yield 0, file.size
 
 
-def _check_flush(flush: Future[None] | None) -> None:
-    """Raise a background flush's error. The kernel reports it only once, so the final sync would miss it."""
-    if flush is not None:
-        flush.result()
-
-
 def read_index(calls: Calls, root: CID, key: bytes, deadline: Deadline) -> Iterator[IndexRow]:
     """Yield the rows of an encrypted directory's index. Raises Corrupt, Malformed, and NotFound if it has no index.
 
     The whole index is fetched first, because the node would not wait while the files of a long one are downloaded.
     """
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
-        for part in calls.parts(deadline, ReadEnd, "READ", f"{root}/{directory_index.NAME}", 0, None):
+        for part in calls.stream(deadline, READ, ReadRange(f"{root}/{directory_index.NAME}", 0, None)):
             spool.write(part)
         size = segments.plaintext_size(spool.tell())
         spool.seek(0)

@@ -6,26 +6,30 @@ import os
 from collections.abc import Iterator
 
 from p2pfs import errors
-from p2pfs.client.answers import Entry, OnProgress
 from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download.file_attributes import parse_attrs
 from p2pfs.client.download.get_directory import DirDownload, FileJob, TreeBuilder
+from p2pfs.client.download.matching_ranges import BlockRange
+from p2pfs.client.download.update_directory import DirUpdate
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.tally import Tally
 from p2pfs.formats.crypt import directory_index
 from p2pfs.formats.crypt.directory_index import GROUP, IndexRow
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+from p2pfs.formats.ipld import branch, dag
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.pins.verbs import LIST, ByRef, Entry
 
 
 class EncryptedDirDownload(DirDownload):
     """A DirDownload that lists entries from the encrypted index and decrypts what it fetches."""
 
     def __init__(
-        self, calls: Calls, deadline: Deadline, progress: OnProgress | None, approx_bytes: int | None, key: bytes,
+        self, calls: Calls, deadline: Deadline, tally: Tally, approx_bytes: int | None, key: bytes,
         path: tuple[str, ...],
     ) -> None:
-        super().__init__(calls, deadline, progress, approx_bytes)
+        super().__init__(calls, deadline, tally, approx_bytes)
         self._key = key
         self._path = path
         """The path inside the root of the directory to download."""
@@ -71,7 +75,7 @@ class EncryptedDirDownload(DirDownload):
 
     def list_group(self, root: CID, folder: str) -> Iterator[Entry]:
         """List one group directory of the stored root."""
-        return self._calls.rows(self._deadline, Entry, "LIST", f"{root}/{folder}")
+        return self._calls.rows(self._deadline, LIST, ByRef(f"{root}/{folder}"))
 
     def decode(self, job: FileJob, data: memoryview) -> memoryview:
         """Decrypt a small file."""
@@ -82,5 +86,29 @@ class EncryptedDirDownload(DirDownload):
         """Fetch and decrypt one file in a single thread, since several files are fetched concurrently."""
         assert job.row is not None
         file = decrypt.find_file(self._worker_calls, str(job.cid), job.row.key, self._deadline, job.row.size)
-        advance = self.file_progress()
-        decrypt.read_into(self._worker_calls, file, job.fd, self._deadline, advance, threads=1)
+        decrypt.read_into(self._worker_calls, file, job.fd, self._deadline, self.count, threads=1)
+
+
+class EncryptedDirUpdate(DirUpdate, EncryptedDirDownload):
+    """Updates from an encrypted directory. Each store re-encrypts files, so small ones are fetched to be compared."""
+
+    def walk(self, writer: TreeBuilder, cid: CID) -> None:
+        """Compare the entries in the encrypted index."""
+        self._updater.set_attributes(self._root_attrs)
+        EncryptedDirDownload.walk(self, writer, cid)
+
+    def add_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:
+        """Queue a file unless it is known to be up to date."""
+        for _ in self._updater.filter_stale([(self.tag(job), name, 0)]):
+            super().add_file(writer, name, job)
+
+    def list_group(self, root: CID, folder: str) -> Iterator[Entry]:
+        """List one group directory of the stored root from its blocks."""
+        for name, cid, tsize in dag.entries(self._load, dag.resolve(self._load, root, [folder.encode()])):
+            yield Entry(os.fsdecode(name), cid, "file", tsize if branch.is_plain(cid) else None)
+
+    def block_ranges(self, job: FileJob, old_fd: int) -> Iterator[BlockRange]:
+        """Return the plaintext ranges by which an encrypted file can be compared."""
+        assert job.row is not None
+        file = decrypt.find_file(self._worker_calls, str(job.cid), job.row.key, self._deadline, job.row.size)
+        return decrypt.block_ranges(self._worker_calls, file, self._load, self._deadline)

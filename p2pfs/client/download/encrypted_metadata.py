@@ -7,7 +7,6 @@ from functools import partial
 from typing import IO
 
 from p2pfs import errors
-from p2pfs.client.answers import Entry
 from p2pfs.client.download import decrypt
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.rpc.calls import Calls
@@ -17,6 +16,7 @@ from p2pfs.formats.crypt.directory_index import IndexRow
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 from p2pfs.formats.crypt.segments import Cipher, Segment
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.pins.verbs import LIST, ByRef
 
 
 class LinesWriter:
@@ -88,6 +88,6 @@ def _find_attributes(calls: Calls, root: CID, key: bytes, deadline: Deadline) ->
     try:
         return decrypt.find_file(calls, f"{root}/{attributes.NAME}", attributes.derive_key(key), deadline)
     except errors.NotFound:
-        if any(entry.name == attributes.NAME for entry in calls.rows(deadline, Entry, "LIST", str(root))):
+        if any(entry.name == attributes.NAME for entry in calls.rows(deadline, LIST, ByRef(str(root)))):
             raise
         return None

@@ -8,12 +8,13 @@ from typing import IO
 
 from p2pfs import errors
 from p2pfs.client import part_files
-from p2pfs.client.answers import ExportEnd, OnProgress, Progress
 from p2pfs.client.download import special_files
 from p2pfs.client.download.file_attributes import NO_ATTRS, saving
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.pins.verbs import EXPORT, ByRef, ExportEnd
+from p2pfs.protocol.verbs import Progress
 
 
 def export_car(
@@ -49,7 +50,7 @@ def export_car(
 def _write(calls: Calls, ref: str, file: IO[bytes], deadline: Deadline, progress: OnProgress | None) -> ExportEnd:
     if isinstance(file, io.TextIOBase):
         raise errors.UsageError("a CAR needs a binary file, but this one is in text mode")
-    parts = calls.parts(deadline, ExportEnd, "EXPORT", ref)
+    parts = calls.stream(deadline, EXPORT, ByRef(ref))
     done = 0
     for part in parts:
         special_files.write_all(file, [part])

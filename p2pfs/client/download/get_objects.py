@@ -11,9 +11,9 @@ from typing import IO
 
 from p2pfs import errors
 from p2pfs.buckets.names import split_name
+from p2pfs.buckets.verbs import LISTOBJECTS, ListedObject, ObjectsRequest, ObjectVersion
 from p2pfs.client import part_files
-from p2pfs.client.answers import OnProgress
-from p2pfs.client.bucket_answers import FetchedObjects, ObjectVersion
+from p2pfs.client.answers import FetchedObjects
 from p2pfs.client.download import decrypt
 from p2pfs.client.download.get_directory import DirDownload, FileJob, TreeBuilder
 from p2pfs.client.download.get_options import GetOptions
@@ -21,22 +21,18 @@ from p2pfs.client.download.local_caches import content_tag
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.partial_directory import is_unfinished
 from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.tally import Tally
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.directory import check_name
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
-from p2pfs.formats.json_records import decode
 from p2pfs.local.file_selection import SkippedEntry
 from p2pfs.local.tree_walk import MAX_TREE_DEPTH
-from p2pfs.protocol import wire
 
 SPOOL_BYTES = 256 * 1024
 """A listing larger than this spills from memory to a file."""
-
-Listed = tuple[ObjectVersion, object, str]
-"""An object, its `EncryptedContent` as JSON if the cluster has its key, and why the node could not provide that."""
 
 
 def get_objects(
@@ -45,9 +41,12 @@ def get_objects(
 ) -> FetchedObjects:
     """Download the folder `name` into a directory."""
     target = _choose_target(name, path)
-    exists = should_update(target, options)
+    exists, tally = should_update(target, options), Tally(deadline, progress)
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
-        listing = Listing(spool, split_name(name)[1], _list(calls, name, deadline))
+        listing = Listing(
+            spool, split_name(name)[1],
+            calls.rows(deadline, LISTOBJECTS, ObjectsRequest(name, versions=False, keys=True))
+        )
         key, origin = str(listing.id), options.of_unscanned(listing.private)
         if exists and not update and os.listdir(target) and not is_unfinished(target, key):
             raise errors.Refused(f"{target} is not empty; --update synchronizes it, or give another name")
@@ -59,24 +58,16 @@ def get_objects(
             raise errors.Refused(f"--delete needs a complete download, but {listing.left_out[0].reason}")
         if exists:
             options = options._replace(only_adds=not update)
-            it = _ObjectsUpdate(calls, deadline, progress, listing).update(listing.id, target, key, origin, options)
+            it = _ObjectsUpdate(calls, deadline, tally, listing).update(listing.id, target, key, origin, options)
         else:
             part_files.check_target(target, "directory", force=False)
-            download = _ObjectsDownload(calls, deadline, progress, listing)
+            download = _ObjectsDownload(calls, deadline, tally, listing)
             files = download.download(listing.id, target, key, origin, total_bytes=listing.size)
             it = Updated(target, files, 0, 0, 0, 0)
     return FetchedObjects(
         it.path, it.new, it.changed, it.same, it.deleted, it.kept, listing.folder_markers,
-        listing.left_out + it.left_out, it.changes,
+        listing.left_out + it.left_out, it.changes, *tally.finish(),
     )
-
-
-def _list(calls: Calls, name: str, deadline: Deadline) -> Iterator[Listed]:
-    request = wire.dump_json({"prefix": name, "versions": False, "keys": True})
-    for part in calls.stream(deadline, "LISTOBJECTS", body=request):
-        for line in part.splitlines():
-            row = wire.parse_json(line, dict)
-            yield decode(ObjectVersion, row), row.get("content"), str(row.get("error", ""))
 
 
 def _choose_target(name: str, path: str | None) -> str:
@@ -93,7 +84,7 @@ def _choose_target(name: str, path: str | None) -> str:
 class Listing:
     """The objects of a folder that can be files or directories, kept in a file rather than in memory."""
 
-    def __init__(self, spool: IO[bytes], prefix: str, objects: Iterable[Listed]) -> None:
+    def __init__(self, spool: IO[bytes], prefix: str, objects: Iterable[ListedObject]) -> None:
         """Read all `objects`, which are in key order: the node would not wait while their content is fetched."""
         self.is_empty = True
         self.size = self.folder_markers = 0
@@ -166,8 +157,8 @@ def _problem(path: str, it: ObjectVersion, has_key: bool) -> str | None:
 class _ObjectsDownload(DirDownload):
     """Downloads a listing into a new directory."""
 
-    def __init__(self, calls: Calls, deadline: Deadline, progress: OnProgress | None, listing: Listing) -> None:
-        super().__init__(calls, deadline, progress, listing.size)
+    def __init__(self, calls: Calls, deadline: Deadline, tally: Tally, listing: Listing) -> None:
+        super().__init__(calls, deadline, tally, listing.size)
         self._listing = listing
 
     def walk(self, writer: TreeBuilder, cid: CID) -> None:
@@ -203,7 +194,7 @@ class _ObjectsDownload(DirDownload):
         if job.encrypted is None:
             super().fetch_one(job)
         else:
-            decrypt.read_into(self._worker_calls, job.encrypted, job.fd, self._deadline, self.file_progress(), 1)
+            decrypt.read_into(self._worker_calls, job.encrypted, job.fd, self._deadline, self.count, 1)
 
 
 class _ObjectsUpdate(_ObjectsDownload, DirUpdate):

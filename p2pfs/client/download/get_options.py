@@ -12,15 +12,9 @@ from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.json_records import decode
 from p2pfs.formats.source_notes import SourceNotes
 from p2pfs.local.origin import Origin
-
-
-class _Response(NamedTuple):
-    cid: CID
-    path: list[str]
-    notes: list[str]
+from p2pfs.pins.verbs import NOTES, ByRef
 
 
 class GetOptions(NamedTuple):
@@ -33,6 +27,8 @@ class GetOptions(NamedTuple):
     on_assumed_private: Callable[[], object] | None = None
     only_adds: bool = False
     """For the update with which a plain get completes its target: no file that is there is replaced."""
+    like: str | None = None
+    """The path of a local file to take as the old version of a single file."""
 
     def of_unscanned(self, private: Iterable[str] = ()) -> Origin:
         """Return the origin of objects or shared files, which say only whether they were private."""
@@ -46,7 +42,7 @@ class GetOptions(NamedTuple):
         """Ask for the notes of a REF that was resolved to `cid`. `unseal` and `path` are for encrypted content."""
         # A node of 0.9.0 has no notes, and those of encrypted content cannot be read without its key.
         with contextlib.suppress(errors.UnknownVerb, errors.Malformed):
-            found = decode(_Response, calls.object(deadline, "NOTES", ref))
+            found = calls.call(deadline, NOTES, ByRef(ref))
             calls.knows_notes = True
             if cid in (None, found.cid):  # otherwise the name has just got another version
                 notes = [SourceNotes.decode(unseal(PinNotes.parse(it).data)) for it in found.notes]

@@ -11,18 +11,17 @@ import os
 import struct
 from array import array
 from collections.abc import Callable, Container, Iterator
+from functools import cached_property
 from itertools import accumulate, pairwise
 
 import xxhash
 
+from p2pfs.client import user_cache
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.branch import BlockLoader
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.dagpb import PBLink
 from p2pfs.formats.ipld.multihash import Multihash, matches
-
-MAX_BYTES = 256 * 1024 * 1024
-"""Total size of the cache. The least recently used files are evicted first."""
 
 MAX_BLOCKS_BYTES = 64 * 1024 * 1024
 """Limit in memory and in the user's cache. It is enough for about half a million entries."""
@@ -36,16 +35,8 @@ _Shard = tuple[bytes, bytes]
 
 TAG_BYTES = 36
 """Length of a tag, which is a zero-padded binary CID. Longer values are hashed."""
-MIN_AGE_NS = 60 * 10**9
-"""Writes through a memory mapping can take half a minute to show in a file's timestamps."""
 _ROW = struct.Struct(f"<QQqq{TAG_BYTES}s")
 _HASHES_MAGIC = b"p2pfs known files 1\n"
-
-
-def path_for(folder: str, kind: str) -> str:
-    """Return the path of the cache file for a directory and a kind of data."""
-    name = hashlib.sha256(os.fsencode(os.path.realpath(folder))).hexdigest()[:32]
-    return os.path.join(_cache_root(), f"{name}.{kind}")
 
 
 def _read_file(path: str, max_bytes: int = -1) -> bytes:
@@ -56,33 +47,16 @@ def _read_file(path: str, max_bytes: int = -1) -> bytes:
 
 
 def _write_file(path: str, data: bytes | None) -> None:
-    """Write a private cache file, or only mark it as used if `data` is None. Errors are ignored."""
-    folder, part = os.path.dirname(path), f"{path}.{os.getpid()}"
+    """Write a cache file, or only mark it as used if `data` is None. Errors are ignored."""
+    def fill(part: str) -> None:
+        with open(part, "wb") as file:
+            file.write(data or b"")
+
+    if data is not None:
+        user_cache.replace(path, fill)
+        return
     with contextlib.suppress(OSError):
-        if data is None:
-            return os.utime(path)
-        os.makedirs(folder, 0o700, exist_ok=True)
-        with open(os.open(part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as file:
-            file.write(data)
-        os.replace(part, path)
-        _evict(folder)
-    return None
-
-
-def _evict(folder: str) -> None:
-    total = 0
-    files = [(entry.stat(), entry.path) for entry in os.scandir(folder)]
-    for st, path in sorted(files, key=lambda one: one[0].st_mtime, reverse=True):
-        total += st.st_size
-        if total > MAX_BYTES:
-            os.unlink(path)
-
-
-def _cache_root() -> str:
-    for home in (os.environ.get("XDG_CACHE_HOME", ""), os.path.expanduser("~/.cache")):
-        if os.path.isabs(home):
-            return os.path.join(home, "p2pfs", "known")
-    return os.path.join(os.devnull, "known")  # without a home directory, nothing is cached
+        os.utime(path)
 
 
 class DirectoryCache:
@@ -94,7 +68,7 @@ class DirectoryCache:
     def __init__(self, load: Callable[[CID, Container[Multihash]], bytes], folder: str) -> None:
         """`load` returns a verified block on a cache miss. Its second argument is the set of cached blocks."""
         self._load = load
-        self._path = path_for(folder, "directories")
+        self._path = user_cache.path_for(folder, "directories")
         self._blocks: dict[bytes, bytes] = {}
         self._shards: dict[bytes, _Shard] = {}
         self._are_unpacked = False
@@ -137,14 +111,17 @@ class DirectoryCache:
             self._used_shards[name] = packed
         return entries
 
-    def _find(self, cid: CID) -> bytes:
-        block = self._blocks.get(cid.multihash)
-        if block is None and not self._are_unpacked:
+    def __contains__(self, name: object) -> bool:
+        """Return whether the block with this multihash is cached."""
+        if name not in self._blocks and not self._are_unpacked:
             self._are_unpacked = True
             for _, blocks in self._shards.values():
                 self._blocks.update((name, block) for name, _, block in _rows(blocks))
-            block = self._blocks.get(cid.multihash)
-        return block if block is not None and matches(cid.multihash, block) else self._load(cid, self._blocks)
+        return name in self._blocks or name in self._used
+
+    def _find(self, cid: CID) -> bytes:
+        block = self._blocks.get(cid.multihash) if cid.multihash in self else None
+        return block if block is not None and matches(cid.multihash, block) else self._load(cid, self)
 
     def _has_space(self, size: int) -> bool:
         self._bytes += size
@@ -213,7 +190,7 @@ class HashCache:
     """
 
     def __init__(self, folder: str) -> None:
-        self._path = path_for(folder, "files")
+        self._path = user_cache.path_for(folder, "files")
         self._rows: dict[int, tuple[int, int, int, bytes]] = {}
         self._next_rows: dict[int, tuple[int, int, int, bytes]] = {}
         """The rows to save for the next run."""
@@ -224,7 +201,7 @@ class HashCache:
         """Load the cache. `fd` is the directory; with `may_record`, it is touched to read the file system's clock."""
         self._device = os.fstat(fd).st_dev
         if may_record:
-            self._cutoff_ns = clock_ns(fd) - MIN_AGE_NS
+            self._cutoff_ns = clock_ns(fd) - user_cache.MIN_AGE_NS
         data = memoryview(_read_file(self._path))
         if data[: len(_HASHES_MAGIC)] == _HASHES_MAGIC and not (len(data) - len(_HASHES_MAGIC)) % _ROW.size:
             self._rows = {inode: (*row,) for inode, *row in _ROW.iter_unpack(data[len(_HASHES_MAGIC) :])}
@@ -236,6 +213,19 @@ class HashCache:
             return False
         self._next_rows[st.st_ino] = row
         return True
+
+    def tag_of(self, st: os.stat_result) -> bytes | None:
+        """Return the content that a file is known to have."""
+        row = self._rows.get(st.st_ino) if st.st_dev == self._device else None
+        return row[3] if row and row[:3] == (st.st_size, st.st_mtime_ns, st.st_ctime_ns) else None
+
+    def knows(self, cid: CID) -> bool:
+        """Return whether any file had this content at the last download."""
+        return content_tag(cid) in self._tags
+
+    @cached_property
+    def _tags(self) -> set[bytes]:
+        return {row[3] for row in self._rows.values()}
 
     def add_if_stable(self, st: os.stat_result, tag: bytes) -> None:
         """Record the content of a file that was read after `st` was taken, unless it changed recently."""
@@ -261,7 +251,6 @@ def clock_ns(fd: int) -> int:
         st = os.fstat(fd)
         os.utime(fd, ns=(st.st_atime_ns, st.st_mtime_ns))
         st = os.fstat(fd)
-        # FAT and exFAT have no ctime and repeat the mtime, in steps of 10 ms or more, so a write can go unnoticed.
-        if st.st_ctime_ns != st.st_mtime_ns or st.st_ctime_ns % 10_000_000:
+        if user_cache.has_ctime(st):
             return st.st_ctime_ns
     return 0

@@ -15,9 +15,10 @@ from collections.abc import Iterable, Iterator
 from typing import IO
 
 from p2pfs import errors
-from p2pfs.client.answers import OnProgress, Progress
 from p2pfs.client.part_files import local_errors
+from p2pfs.client.rpc.calls import OnProgress
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.protocol.verbs import Progress
 
 MAX_LINKS = 40
 """The longest chain of symbolic links that Linux follows."""

@@ -19,6 +19,7 @@ from p2pfs.client.download.local_caches import clock_ns
 from p2pfs.client.part_files import PRIVATE_MODE, grant_owner_access
 from p2pfs.formats.ipld.directory import check_name, quote_name
 from p2pfs.local.origin import Origin
+from p2pfs.local.shared_sync import SharedSync
 from p2pfs.local.tree_walk import DIR_FLAGS, MAX_TREE_DEPTH, TYPE_NAMES, raise_os_error
 
 MAX_TREE_ENTRIES = 1 << 24
@@ -55,6 +56,8 @@ class TreeWriter:
             """The names that an interrupted run left in each open directory."""
         except OSError as error:
             raise_os_error("make the directory", path, error)
+        self.syncs = SharedSync(self._fds[0])
+        """Takes each complete file. Flush it, or call `finish`, before the tree is published."""
         self._folders: list[tuple[tuple[bytes, ...], FileAttrs]] = []
         """Directories that need a mode or time, by their path components."""
         self._paths = [path]
@@ -109,8 +112,8 @@ class TreeWriter:
             stack.pop()
 
     def sync(self) -> None:
-        """Sync the current directory by its descriptor, since its path may exceed the system's limit."""
-        os.fsync(self._fds[-1])
+        """Signal that the current directory has all its entries."""
+        self.syncs.add(self._fds[-1])
 
     def make_private(self, fd: int | None = None) -> None:
         """Close the target to other users, and with it an open file or else the current directory."""
@@ -126,7 +129,7 @@ class TreeWriter:
         """Remove a file whose content did not arrive. Raises OSError."""
         with open_below(self._fds[0], names[:-1]) as folder:
             os.unlink(names[-1], dir_fd=folder)
-            os.fsync(folder)
+            self.syncs.add(folder)
 
     def check_no_extras(self) -> None:
         """Raise Refused if the directory has an entry that this writer did not create, and which is thus unverified."""
@@ -163,7 +166,7 @@ class TreeWriter:
         return clock_ns(self._fds[0])
 
     def finish(self, attrs: FileAttrs = NO_ATTRS) -> None:
-        """Set the modes and times of the completed directories, innermost first and the target last."""
+        """Set the modes and times of the directories, innermost first and the target last. Then all is durable."""
         self._folders.insert(0, ((), attrs))
         while self._folders:
             names, attrs = self._folders.pop()
@@ -172,9 +175,10 @@ class TreeWriter:
             try:
                 with open_below(self._fds[0], names) as fd:
                     attrs.apply(fd)
-                    os.fsync(fd)
+                    self.syncs.add(fd)
             except OSError as error:
                 raise_os_error("set the mode and time of", os.path.join(self._paths[0], *names), error)
+        self.syncs.flush()
 
     def open_file(self, name: bytes, attrs: FileAttrs = NO_ATTRS) -> int | None:
         """Open a new or existing file for reading and writing, without truncating it. The caller closes it.

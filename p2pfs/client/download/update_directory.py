@@ -5,22 +5,23 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Iterable, Iterator
-from typing import NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
-from p2pfs.base import linux
-from p2pfs.client.answers import Entry
-from p2pfs.client.download import decrypt, matching_ranges
-from p2pfs.client.download.dir_blocks import DirectoryBlocks
-from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
+from p2pfs.client.download import matching_ranges
+from p2pfs.client.download.atomic_replace import Destination
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
-from p2pfs.client.download.get_directory import Batch, DirDownload, FileJob, TreeBuilder, write_small
+from p2pfs.client.download.get_directory import Batch, Content, DirDownload, FileJob, TreeBuilder, read_verified
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.local_caches import DirectoryCache, HashCache
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.partial_directory import UNDELIVERED, listed, mark_finished
-from p2pfs.client.download.update.tree_updater import TreeUpdater
-from p2pfs.formats.ipld import branch, dag
+from p2pfs.client.download.reuse import old_version
+from p2pfs.client.download.reuse.move import Mover
+from p2pfs.client.download.reuse.old_version import OldVersion, Part
+from p2pfs.client.download.tree_updater import TreeUpdater
+from p2pfs.client.part_files import closing_fd
+from p2pfs.formats.ipld import branch
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.dagpb import PBLink
 from p2pfs.formats.ipld.tree_change import Change
@@ -28,8 +29,8 @@ from p2pfs.local.file_selection import SkippedEntry
 from p2pfs.local.node_files import check_not_of_node
 from p2pfs.local.origin import Origin
 
-Ranges = list[tuple[int, int]]
-"""(start, stop) byte ranges of a file."""
+if TYPE_CHECKING:
+    from p2pfs.client.download.reuse.moved_files import MovedFiles
 
 
 class Updated(NamedTuple):
@@ -46,6 +47,9 @@ class Updated(NamedTuple):
     """In a dry run, what would be written and deleted, sorted by path."""
     left_out: list[SkippedEntry] = []  # noqa: RUF012 - never changed in place
     """The files of nodes, which were not touched, and what `delete` kept because it is not known to be deleted."""
+    fetched_bytes: int = 0
+    reused_bytes: int = 0
+    """The content that was on this machine already. Both are 0 in a dry run."""
 
 
 def should_update(target: str, options: GetOptions) -> bool:
@@ -87,22 +91,24 @@ class DirUpdate(DirDownload):
         self, root: CID, target: str, origin: Origin | None, options: GetOptions, attrs: FileAttrs, may_record: bool
     ) -> Updated:
         self._target, self._root_attrs, dry_run = target, attrs, options.dry_run
-        self._load = DirectoryCache(DirectoryBlocks(self._worker_calls, self._deadline), target)
-        with TreeUpdater(target, HashCache(target), origin, options, may_record=may_record) as updater:
-            self._updater = updater
-
-            def walk() -> None:
-                self.walk(updater, root)
-                updater.leave()
-
+        self.open_caches(target)
+        self._rebuilder = old_version.Rebuilder(self._worker_calls, self._deadline, self._load)
+        self._moved: MovedFiles | None = None
+        self._queued_bytes = 0
+        with TreeUpdater(target, self._hash_cache, origin, options, may_record=may_record) as updater:
+            self._updater, self._syncs = updater, updater.syncs
             try:
-                self.run(walk)
+                self._synchronize(root, may_record)
             except BaseException as error:
                 if not dry_run:
                     error.add_note(f"{target}: each file is unchanged or fully updated; rerun the command to resume")
+                    with contextlib.suppress(OSError, errors.P2pfsError):  # the first error is the one to report
+                        updater.commit_waiting()
+                        updater.syncs.flush()
                 raise
-            if may_record:
-                self._load.save()
+            finally:
+                if self._moved is not None:
+                    self._moved.close()
             updater.finish(is_whole=not self._missing.entries)
         self._missing.check(target, updater.problems)
         if updater.problems:
@@ -111,6 +117,49 @@ class DirUpdate(DirDownload):
         return Updated(
             target, updater.new, updater.changed, updater.same, updater.deleted, updater.kept
         )._replace(changes=sorted(updater.changes, key=Change.sort_key) if dry_run else None, left_out=updater.left_out)
+
+    def _synchronize(self, root: CID, may_record: bool) -> None:
+        def walk() -> None:
+            self.walk(self._updater, root)
+            self._updater.leave()
+
+        def queue(jobs: Iterable[FileJob]) -> None:
+            for job in jobs:
+                self._raise_if_failed()
+                self.queue_file(job)
+
+        self.run(walk)
+        if not self._updater.dry_run:
+            self.count(self._updater.unchanged_bytes, True)
+        try:
+            if self._moved is not None:
+                self._tally.size = self._updater.unchanged_bytes + self._queued_bytes
+                self._moved.scan(self._updater.extras)
+                self.run(partial(queue, self._moved.jobs("new")))
+                self.run(partial(queue, self._moved.jobs("replacing")))
+                self.run(partial(queue, self._move(self._moved.held("movable"))))
+        finally:
+            if may_record:
+                self._load.save()
+
+    def _move(self, jobs: Iterable[FileJob]) -> Iterator[FileJob]:
+        """Move files, and yield those to copy instead. A move takes a name away, so it waits like a deletion."""
+        if self._missing.entries:
+            yield from jobs
+            return
+        self._updater.commit_waiting()  # which also makes the new directories durable, and the files to move
+        for job, is_moved in Mover(self._updater, self._has_content).move(jobs):
+            if is_moved:
+                self.count(job.size or 0, True)
+            else:
+                yield job
+
+    def _has_content(self, job: FileJob, fd: int, st: os.stat_result) -> bool:
+        if self._hash_cache.tag_of(st) == self.tag(job):
+            return True
+        with contextlib.suppress(*UNDELIVERED):  # fetching it reports that
+            return old_version.compare(fd, self.block_ranges(job, fd), self._raise_if_failed, stops_early=True).is_same
+        return False
 
     # --- listing: from locally verified blocks, which are fetched only if they are not cached ---------
 
@@ -129,7 +178,7 @@ class DirUpdate(DirDownload):
         return branch.is_plain(job.cid) and self._updater.matches_block(name, job.cid, job.size or 0)
 
     def add_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:
-        """Queue a file that may differ for a worker thread."""
+        """Queue a file that may differ for a worker thread, or hold it back to look for it under other names."""
         dest = self._updater.claim(name)
         if dest is None:
             return
@@ -137,81 +186,99 @@ class DirUpdate(DirDownload):
         differs = dest.old is None or not dest.is_file or (size is not None and dest.old.st_size != size)
         if differs and self._updater.dry_run:
             self._updater.count_changed(dest)
-        else:
-            self.queue_file(job._replace(dest=dest, names=dest.names))
+            return
+        # Only a directory that is in the way is deleted under its guard.
+        job = job._replace(dest=dest if dest.is_folder else Destination(*dest[:3]), names=dest.names)
+        self._queued_bytes += size or 0
+        # A local node writes a file as fast as it is copied and verified.
+        if self._calls.pool.is_local or self._updater.dry_run or job.is_encrypted or not job.size or dest.is_folder:
+            self.queue_file(job)
+            return
+        if self._moved is None:
+            from p2pfs.client.download.reuse.moved_files import MovedFiles  # SQLite is slow to load
+
+            self._moved = MovedFiles(self._updater, self._load)
+        self._moved.hold(job)
 
     # --- fetching ------------------------------------------------------------------------------------
 
     def _fetch(self, batch: Batch) -> None:
-        blocks = self._fetch_small(batch) if batch[0].is_small else {}
-        for number, job in enumerate(batch):
-            data = blocks.get(job.cid)
-            try:
-                self._prepare(batch, number, None if data is None else self.decode(job, data))
-            except UNDELIVERED as error:
-                self._missing.entries.append((job.names, error))
-                if (fd := batch[number].fd) >= 0 and job.dest is not None:
-                    self._updater.drop_empty_part(job.dest, str(job.cid), fd)
-                    batch[number] = job
-                    os.close(fd)
-        folders = set()
+        needs_content = not self._updater.dry_run or any(job.is_encrypted for job in batch)
+        contents = self.small_contents(batch) if needs_content else [None] * len(batch)
+        unfilled, parts = [], []
+        with contextlib.ExitStack() as old_files:
+            for number, content in enumerate(contents):
+                try:
+                    old = self._prepare(batch, number, content, old_files)
+                except UNDELIVERED as error:
+                    self._missing.entries.append((batch[number].names, error))
+                    continue
+                if (job := batch[number]).fd < 0 or content is not None:
+                    continue
+                unfilled.append(job)
+                if old is not None and not job.is_encrypted:
+                    parts.append(Part(job.fd, job.cid, job.size, old))
+                elif old is not None and not os.fstat(job.fd).st_size:
+                    old_version.copy_ranges(old.fd, job.fd, old.valid)
+            gaps = {}
+            with contextlib.suppress(*UNDELIVERED):  # fetching them shows which ones
+                gaps = self._rebuilder.rebuild(parts, self.count)
+        lost, folders = self.fetch_files(unfilled, gaps), set()
         for job in batch:
-            if job.fd >= 0 and job.dest is not None:
+            assert job.dest is not None
+            if job.fd in lost:
+                self._updater.drop_empty_part(job.dest, str(job.cid), job.fd)
+            elif job.fd >= 0:
                 self._updater.commit_part(job.dest, str(job.cid), job.fd, job.attrs)
                 folders.add(job.dest.folder)
         for folder in folders:
             self._updater.sync_folder(folder)
 
-    def _prepare(self, batch: Batch, number: int, data: memoryview | None) -> None:
-        """Write the new content to a part file and put its descriptor in the batch, unless the file is up to date."""
-        job, updater = batch[number], self._updater
+    def find_small(self, job: FileJob) -> bytes | None:
+        """Return a small file's verified content, if it has only moved or got another mode or time."""
         assert job.dest is not None
-        old_fd = updater.open_old(job.dest)
-        try:
-            valid: Ranges = []
-            if old_fd is not None:
-                st = os.fstat(old_fd)
-                if data is None:
-                    valid, size = self._compare(job, old_fd)
-                    is_same = sum(stop - start for start, stop in valid) == size == st.st_size
-                else:
-                    is_same = read_small(old_fd, len(data)) == data
-                # A change of mode would also reach the file's other names, which may be outside the target.
-                if is_same and (st.st_nlink == 1 or FileAttrs(job.attrs.mode).matches(st)):
-                    self._keep_file(job, old_fd, st)
-                    return
-            if updater.dry_run:
-                updater.count_changed(job.dest)
-                return
-            fd = updater.open_part(job.dest, str(job.cid), job.attrs)
-            if fd is None:
-                return
-            job = batch[number] = job._replace(fd=fd)
-            if data is not None:
-                write_small(fd, data)
-                self._advance(len(data))
-                return
-            if old_fd is not None and not os.fstat(fd).st_size:
-                copy_ranges(old_fd, fd, valid)
-            self.fetch_one(job)
-        finally:
-            if old_fd is not None:
-                os.close(old_fd)
+        may_be_same = job.only_leaf is not None and job.dest.is_file
+        for names in filter(None, (job.names if may_be_same else None, job.source)):
+            with closing_fd(self._updater.open_file(names)) as fd, contextlib.suppress(OSError):
+                if fd is not None and (data := read_verified(fd, job)) is not None:
+                    return data
+        return None
 
-    def _compare(self, job: FileJob, old_fd: int) -> tuple[Ranges, int]:
-        """Return the correct ranges of the old file, and the size of the new one."""
-        valid: Ranges = []
-        size = 0
-        for part in self.block_ranges(job, old_fd):
-            self._raise_if_failed()
-            end = part.start + part.length
-            if part.is_valid_in(old_fd):
-                first = valid.pop()[0] if valid and valid[-1][1] == part.start else part.start
-                valid.append((first, end))
-            elif self._updater.dry_run:
-                return [], end
-            size = end
-        return valid, size
+    def _prepare(
+        self, batch: Batch, number: int, content: Content | None, old_files: contextlib.ExitStack
+    ) -> OldVersion | None:
+        """Unless a file is up to date, put the descriptor of its part file in the batch, and write `content` to it.
+
+        Without content, return the old version to build it from, which stays open with `old_files`.
+        """
+        job, updater, old = batch[number], self._updater, None
+        assert job.dest is not None
+        # The source of a large file is a better old version than the file that it replaces.
+        moved_fd = updater.open_file(job.source) if job.source and content is None else None
+        old_fd = old_files.enter_context(closing_fd(updater.open_old(job.dest) if moved_fd is None else moved_fd))
+        if old_fd is not None:
+            st = os.fstat(old_fd)
+            if content is None:
+                old = self._compare(job, old_fd)
+                is_same = old.is_same and moved_fd is None
+            else:
+                is_same = os.pread(old_fd, len(content.data) + 1, 0) == content.data
+            # A change of mode or time would also reach the file's other names, which may be outside the target.
+            if is_same and (st.st_nlink == 1 or job.attrs.matches(st)):
+                self._keep_file(job, old_fd, st)
+                if not updater.dry_run:
+                    self.count(st.st_size, content is None or content.is_reused)
+                return None
+        if updater.dry_run:
+            updater.count_changed(job.dest)
+        elif (fd := updater.open_part(job.dest, str(job.cid), job.attrs)) is not None:
+            batch[number] = job._replace(fd=fd)
+            if content is not None:
+                self.write_small(fd, content)
+        return old
+
+    def _compare(self, job: FileJob, fd: int) -> OldVersion:
+        return old_version.compare(fd, self.block_ranges(job, fd), self._raise_if_failed, self._updater.dry_run)
 
     def block_ranges(self, job: FileJob, old_fd: int) -> Iterator[BlockRange]:
         """Return the ranges by which a file can be compared."""
@@ -225,41 +292,3 @@ class DirUpdate(DirDownload):
             self._updater.hash_cache.add_if_stable(st, self.tag(job))
         else:
             self._updater.fix_attributes(job.dest, fd, job.attrs)
-
-
-class EncryptedDirUpdate(DirUpdate, EncryptedDirDownload):
-    """Updates from an encrypted directory. Each store re-encrypts files, so small ones are fetched to be compared."""
-
-    def walk(self, writer: TreeBuilder, cid: CID) -> None:
-        """Compare the entries in the encrypted index."""
-        self._updater.set_attributes(self._root_attrs)
-        EncryptedDirDownload.walk(self, writer, cid)
-
-    def add_file(self, writer: TreeBuilder, name: bytes, job: FileJob) -> None:
-        """Queue a file unless it is known to be up to date."""
-        for _ in self._updater.filter_stale([(self.tag(job), name, 0)]):
-            super().add_file(writer, name, job)
-
-    def list_group(self, root: CID, folder: str) -> Iterator[Entry]:
-        """List one group directory of the stored root from its blocks."""
-        for name, cid, tsize in dag.entries(self._load, dag.resolve(self._load, root, [folder.encode()])):
-            yield Entry(os.fsdecode(name), cid, "file", tsize if branch.is_plain(cid) else None)
-
-    def block_ranges(self, job: FileJob, old_fd: int) -> Iterator[BlockRange]:
-        """Return the plaintext ranges by which an encrypted file can be compared."""
-        assert job.row is not None
-        file = decrypt.find_file(self._worker_calls, str(job.cid), job.row.key, self._deadline, job.row.size)
-        return decrypt.block_ranges(self._worker_calls, file, self._load, self._deadline)
-
-
-def copy_ranges(old_fd: int, new_fd: int, ranges: Ranges) -> None:
-    """Copy the correct ranges, as reflinks where supported. Ranges that fail to copy are fetched later."""
-    with contextlib.suppress(OSError):
-        for start, stop in ranges:
-            while start < stop and (count := linux.copy_file_range(old_fd, new_fd, stop - start, start)):
-                start += count
-
-
-def read_small(fd: int, size: int) -> bytes:
-    """Read a small file, plus one byte to detect that it is longer than `size`."""
-    return os.pread(fd, size + 1, 0)

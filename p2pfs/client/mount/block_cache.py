@@ -13,7 +13,6 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from p2pfs import errors
-from p2pfs.client.answers import ReadEnd
 from p2pfs.client.download import matching_ranges
 from p2pfs.client.download.dir_blocks import fetch_batch
 from p2pfs.client.mount.tree_nodes import FRESH_S, Directory, Node
@@ -22,8 +21,9 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.ipld import branch
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.dag import Span
-from p2pfs.formats.ipld.lanes import LANES
+from p2pfs.formats.ipld.multibuffer_hashes import LANES
 from p2pfs.formats.ipld.multihash import Multihash, digest_of, match_each
+from p2pfs.pins.verbs import READ, ReadRange
 from p2pfs.protocol.block_batch import MAX_BLOCKS_PER_BATCH
 
 T = TypeVar("T")
@@ -94,7 +94,7 @@ class Blocks:
     def _read(self, root: CID, spans: list[Span], calls: Calls, deadline: Deadline) -> bytes:
         """Cache the leaves as they arrive, and return the last. Several are hashed faster together."""
         length = sum(it.size or 0 for it in spans)
-        parts = calls.parts(deadline, ReadEnd, "READ", str(root), spans[0].offset - spans[0].skip, length)
+        parts = calls.stream(deadline, READ, ReadRange(str(root), spans[0].offset - spans[0].skip, length))
         with contextlib.closing(parts):
             leaves = _cut_leaves(parts, spans)
             while run := list(itertools.islice(leaves, LANES)):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from p2pfs.buckets.folder_pages import MAX_ENTRIES, FolderEntry, FolderPage, FolderRequest
 from p2pfs.buckets.names import is_utf8
 from p2pfs.client.mount.block_cache import Blocks
 from p2pfs.client.mount.encrypted import EncryptedFile
@@ -20,8 +19,7 @@ from p2pfs.client.mount.tree_nodes import (
     mounted_name,
 )
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
-from p2pfs.formats.json_records import encode
-from p2pfs.protocol import wire
+from p2pfs.pins.verbs import FOLDER, MAX_PAGE, FolderEntry, FolderRequest
 
 MIN_WINDOW = 4
 
@@ -70,7 +68,7 @@ class Folder(Directory):
         if is_alias(name):
             return next((it for shown, it in self._beginning_with(alias_stem(name).decode()) if shown == name), None)
         grown = self._window * 4 if self._hits * 4 >= self._window else self._window // 4
-        self._window, self._hits = max(MIN_WINDOW, min(grown, MAX_ENTRIES)), 0
+        self._window, self._hits = max(MIN_WINDOW, min(grown, MAX_PAGE)), 0
         page, following = self._page(self._prefix + text, self._window, is_lookup=True)
         subfolder = f"{self._prefix}{text}/"
         if name not in page and following is not None and following <= subfolder:  # `a.txt` comes before `a/`
@@ -80,17 +78,14 @@ class Folder(Directory):
     def _beginning_with(self, begins: str) -> Iterator[tuple[bytes, Node]]:
         start: str | None = ""
         while start is not None:
-            page, start = self._page(start, MAX_ENTRIES, begins)
+            page, start = self._page(start, MAX_PAGE, begins)
             yield from page.items()
 
     def _page(
         self, start: str, limit: int, begins: str = "", is_lookup: bool = False
     ) -> tuple[dict[bytes, Node], str | None]:
         request = FolderRequest(self._bucket, self._prefix, start, limit, begins, self.WITH_DELETED, is_lookup)
-        body = wire.dump_json(encode(request))
-        entries, following = wire.decode_body(
-            FolderPage, self._blocks.remote.ask(lambda calls, deadline: calls.request(deadline, "FOLDER", body=body))
-        )
+        entries, following = self._blocks.remote.ask(lambda calls, deadline: calls.call(deadline, FOLDER, request))
         # S3 clients mark a folder with an empty object.
         entries = [it for it in entries if it.size or it.name != self._prefix or not self._bucket]
         items = iter(self._items([it for it in entries if not it.is_folder]))

@@ -8,11 +8,11 @@ import itertools
 import os
 import time
 from collections.abc import Iterator
+from functools import partial
 
 from p2pfs import errors
-from p2pfs.buckets.folder_pages import MAX_ENTRIES, FolderEntry
 from p2pfs.buckets.names import SCHEME, check_text, is_bucket_name, split_name
-from p2pfs.client.answers import Bucket
+from p2pfs.buckets.verbs import LISTOBJECTS, ObjectsRequest
 from p2pfs.client.encrypted_links import EncryptedRef
 from p2pfs.client.mount.block_cache import Blocks
 from p2pfs.client.mount.encrypted import EncryptedFile, encrypted_directory
@@ -29,8 +29,7 @@ from p2pfs.client.mount.tree_nodes import (
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.ipld.cid import CID, begins_with_cid
-from p2pfs.formats.json_records import decode
-from p2pfs.protocol import wire
+from p2pfs.pins.verbs import LIST_BUCKETS, MAX_PAGE, PAGE, RESOLVE, ByRef, FolderEntry, PageRequest
 
 
 def find_root(blocks: Blocks, ref: str | EncryptedRef | None) -> Directory:
@@ -99,7 +98,9 @@ class Buckets(Refreshed):
         self._folder = folder
 
     def _fetch(self) -> Directory:
-        buckets = self._blocks.remote.ask(lambda calls, deadline: list(calls.rows(deadline, Bucket, "LIST", SCHEME)))
+        buckets = self._blocks.remote.ask(
+            lambda calls, deadline: list(calls.rows(deadline, LIST_BUCKETS, ByRef(SCHEME)))
+        )
         return FixedDirectory(Attributes(0), {
             it.name.encode(): self._folder(self._blocks, round(it.created * 10**9), it.name) for it in buckets
         })
@@ -132,9 +133,10 @@ class _Versions(Refreshed):
         return FixedDirectory(Attributes(0), children)
 
     def _of_object(self, calls: Calls, deadline: Deadline) -> list[FolderEntry]:
-        body = wire.dump_json({"prefix": f"{SCHEME}{self._bucket}/{self._name}", "versions": True, "keys": True})
-        with contextlib.closing(calls.rows(deadline, FolderEntry, "LISTOBJECTS", body=body)) as rows:
-            return [it for it in itertools.takewhile(lambda it: it.name == self._name, rows) if it.cid]
+        request = ObjectsRequest(f"{SCHEME}{self._bucket}/{self._name}", versions=True, keys=True)
+        with contextlib.closing(calls.rows(deadline, LISTOBJECTS, request)) as rows:
+            versions = itertools.takewhile(lambda it: it.name == self._name, map(FolderEntry.of, rows))
+            return [it for it in versions if it.cid]
 
 
 class _Cids(Directory):
@@ -148,7 +150,7 @@ class _Cids(Directory):
 
     def entries(self) -> Iterator[tuple[bytes, Node]]:
         pins = _pins(self._blocks, "")
-        while roots := [(it.cid, self.mtime_ns, it.size) for it in itertools.islice(pins, MAX_ENTRIES) if it.cid]:
+        while roots := [(it.cid, self.mtime_ns, it.size) for it in itertools.islice(pins, MAX_PAGE) if it.cid]:
             yield from zip((str(it[0]).encode() for it in roots), stored_nodes(self._blocks, roots), strict=True)
 
     def lookup(self, name: bytes) -> Node | None:
@@ -159,13 +161,13 @@ class _Cids(Directory):
 
 def _pins(blocks: Blocks, name: str) -> Iterator[FolderEntry]:
     """Yield the versions of a name, newest first."""
-    request: dict[str, object] = {"name": name, "limit": MAX_ENTRIES, "after": None}
+    request = PageRequest(MAX_PAGE, name=name)
     while True:
-        page = blocks.remote.ask(lambda calls, deadline: calls.query(deadline, "PAGE", request))
-        yield from decode(list[FolderEntry], page.get("pins"))
-        request["after"] = page.get("next")
-        if request["after"] is None:
+        page = blocks.remote.ask(partial(Calls.call, verb=PAGE, request=request))
+        yield from (FolderEntry(it.name, it.cid, it.size, it.created) for it in page.pins)
+        if page.next is None:
             return
+        request = request._replace(after=page.next)
 
 
 class _Newest(Refreshed):
@@ -195,8 +197,7 @@ def _decrypted(blocks: Blocks, ref: EncryptedRef, now_ns: int) -> Directory:
 
 
 def _resolve(blocks: Blocks, ref: str) -> CID:
-    end = blocks.remote.ask(lambda calls, deadline: calls.stream(deadline, "RESOLVE", ref).end)
-    return CID.parse(str(wire.parse_json(end, dict).get("cid")))
+    return blocks.remote.ask(lambda calls, deadline: calls.call(deadline, RESOLVE, ByRef(ref))).cid
 
 
 def _directory(blocks: Blocks, cid: CID, ref: str) -> StoredDirectory:

@@ -46,15 +46,15 @@ def stored_node(blocks: Blocks, cid: CID, default_ns: int, leaf_size: int = 0) -
     if cid.is_leaf and 0 < leaf_size <= wire.MAX_BLOCK:
         return StoredFile(blocks, Attributes(default_ns), cid, leaf_size)
     block = blocks.load(cid)
-    fields = dag.describe(cid, block)
-    attributes = Attributes.stored(fields.get("mode"), fields.get("mtime"), default_ns)
-    if fields["type"] == "directory":
+    kind, size, mode, mtime = dag.describe(cid, block)
+    attributes = Attributes.stored(mode, mtime, default_ns)
+    if kind == "directory":
         return StoredDirectory(blocks, attributes, cid, default_ns)
-    if fields["type"] == "symlink":
+    if kind == "symlink":
         return symlink(attributes, dag.symlink_target(cid, block))
-    if fields["size"] > MAX_FILE_BYTES:
+    if size is None or size > MAX_FILE_BYTES:
         raise errors.Malformed(f"{cid} is larger than a file can be")
-    return StoredFile(blocks, attributes, cid, fields["size"])
+    return StoredFile(blocks, attributes, cid, size)
 
 
 def symlink(attributes: Attributes, target: bytes) -> Node:

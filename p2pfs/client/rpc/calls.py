@@ -2,21 +2,35 @@
 
 from __future__ import annotations
 
+import collections
 import contextlib
-from collections.abc import Callable, Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterable, Iterator
 from typing import Any, Generic, NamedTuple, TypeVar
 
 from p2pfs import errors
-from p2pfs.client.answers import Explanation, Placement
+from p2pfs.base.batched import batched_by_weight
 from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.resumption import Resumption, is_cid, resumption
+from p2pfs.client.rpc.routes import Attempt, Route, route_of
+from p2pfs.net import client_connection
+from p2pfs.pins.verbs import READ, ReadRange
 from p2pfs.protocol import wire
-from p2pfs.protocol.verbs import READ, VERBS
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.verbs import AnyVerb, Part, Progress, Request, Response, Streaming, Verb
 
 Row = TypeVar("Row")
 End = TypeVar("End")
-Shape = TypeVar("Shape", bound=tuple[Any, ...])
-Step = TypeVar("Step", bound=tuple[Any, ...])
+OnProgress = Callable[[Progress], None]
+
+MAX_PIPELINED_BYTES = 64 * 1024
+"""So much of requests is sent ahead. It fits into the sockets' buffers, so it is not held up by unread responses."""
+
+
+class Ended(NamedTuple, Generic[End]):
+    """The final result of one of several requests."""
+
+    result: End
 
 
 class ResponseStream(Iterator[Row], Generic[Row, End]):
@@ -60,78 +74,135 @@ class ResponseStream(Iterator[Row], Generic[Row, End]):
         self._source.close()
 
 
-class Tick(NamedTuple):
-    """A progress report that only shows that the node is still working."""
-
-
 class Calls:
-    """Sends requests to one node, with a method for each shape of response."""
+    """Sends requests, with a method for each shape of response. What may be repeated goes on at another node."""
 
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
-        self.knows_notes = False
-        """Whether the node has shown that it keeps the notes of versions."""
+        self._address_with_notes: str | None = None
 
-    def request(self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None) -> bytes:
-        """Send a non-streaming request and return the response's bytes."""
-        with _as_unavailable(verb, args), self.pool.connection(deadline) as connection:
-            return connection.request(verb, *args, body=body)
+    @property
+    def knows_notes(self) -> bool:
+        """Whether the node in use has shown that it keeps the notes of versions."""
+        return self._address_with_notes == self.pool.address
 
-    def object(self, deadline: Deadline, verb: str, *args: Any) -> dict[str, Any]:
-        """Like `request`, but return the JSON object in the response."""
-        return wire.parse_json(self.request(deadline, verb, *args), dict)
+    @knows_notes.setter
+    def knows_notes(self, value: bool) -> None:
+        self._address_with_notes = self.pool.address if value else None
 
-    def query(self, deadline: Deadline, verb: str, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Like `object`, for a request whose body is a JSON object with these fields."""
-        return wire.parse_json(self.request(deadline, verb, body=wire.dump_json(fields)), dict)
+    def call(
+        self, deadline: Deadline, verb: Verb[Request, Response], request: Request, content: bytes | None = None,
+        route: Route | None = None,
+    ) -> Response:
+        """Send a request and return its response, without any parts. `content` is a body that is no message.
+
+        `route` is for a request that may go further than others of its verb.
+        """
+        words, body = wire.encode_request(verb, request)
+        attempt = Attempt(route := route or route_of(verb))
+        while True:
+            with attempt, _as_unavailable(verb, words), self.pool.connection(deadline, route) as connection:
+                if not isinstance(verb, Streaming):
+                    return wire.decode_body(verb.response, connection.request(verb.name, *words, body=content or body))
+                stream = connection.stream(verb.name, *words, body=body)
+                for _ in stream:
+                    deadline.wait_s()
+                response: Response = wire.decode_body(verb.response, stream.result)
+                return response
 
     def stream(
-        self, deadline: Deadline, verb: str, *args: Any, body: bytes | None = None, fds: tuple[int, ...] = ()
-    ) -> ResponseStream[bytes, bytes]:
-        """Send a streaming request and return its raw parts and final result."""
-        def source() -> Generator[bytes, None, bytes]:
-            with _as_unavailable(verb, args), self.pool.connection(deadline) as connection:
-                stream = connection.stream(verb, *args, body=body, fds=fds)
-                for part in stream:
-                    deadline.wait_s()
-                    yield part
-                return stream.result
+        self, deadline: Deadline, verb: Streaming[Request, Any, Response], request: Request, fds: tuple[int, ...] = ()
+    ) -> ResponseStream[bytes, Response]:
+        """Return the parts of the response as they come."""
+        def source() -> Generator[bytes, None, Response]:
+            attempt, words = Attempt(route := route_of(verb)), wire.encode_request(verb, request)[0]
+            rest: Resumption[Request, Response] | None = None
+            while True:
+                with attempt, _as_unavailable(verb, words), self.pool.connection(deadline, route) as connection:
+                    rest = rest or self._resumption(verb, self._resolved(connection, request))
+                    args, body = wire.encode_request(verb, rest.begin())
+                    stream = connection.stream(verb.name, *args, body=body, fds=fds)
+                    try:
+                        return (yield from _read(deadline, verb, stream, rest))
+                    except errors.Unavailable as error:  # the node knows only the CID
+                        raise (error if rest.request is request else error.about(str(words[0]))) from None
 
         return ResponseStream(source())
 
-    def parts(
-        self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any, fds: tuple[int, ...] = ()
-    ) -> ResponseStream[bytes, Shape]:
-        """Like `stream`, but parse the final result as `result_type`."""
-        return ResponseStream(_decoding_end(self.stream(deadline, verb, *args, fds=fds), result_type))
+    def _resolved(self, connection: client_connection.Connection, request: Any) -> Any:
+        """Replace the name in a READ by its CID. The name may mean another file by the time that the node fails."""
+        if not (isinstance(request, ReadRange) and self.pool.has_others) or request.length == 0 or is_cid(request.ref):
+            return request
+        end = connection.call_streaming(READ, ReadRange(request.ref, 0, 0), lambda _: None)
+        return request._replace(ref=str(end.cid))
+
+    def _resumption(self, verb: Verb[Request, Response], request: Request) -> Resumption[Request, Response]:
+        return Resumption(request) if self.pool.is_local else resumption(verb, request)
+
+    def pipeline(
+        self, deadline: Deadline, verb: Verb[Request, Response], requests: Iterable[Request]
+    ) -> Generator[bytes | Ended[Response], None, None]:
+        """Send many requests in each round trip, and yield the parts and then the result of each, in order.
+
+        The first error ends it. Read it to its end, or close it.
+        """
+        attempt = Attempt(route := route_of(verb))
+        for group in batched_by_weight(requests, lambda it: len(_encoded(verb, it)), MAX_PIPELINED_BYTES):
+            pending = collections.deque(self._resumption(verb, it) for it in group)
+            while pending:
+                with attempt, self.pool.connection(deadline, route) as connection:
+                    is_former, unanswered = not connection.has_current_verbs, len(pending)
+                    connection.send_records(b"".join(_encoded(verb, it.begin(), is_former) for it in pending))
+                    try:
+                        while pending:
+                            unanswered -= 1
+                            stream = client_connection.ResponseStream(connection, connection.parts[0], verb)
+                            with _as_unavailable(verb, wire.encode_request(verb, pending[0].request)[0]):
+                                result = yield from _read(deadline, verb, stream, pending[0])
+                            pending.popleft()
+                            yield Ended(result)
+                    finally:
+                        connection.is_broken |= bool(unanswered)
 
     def rows(
-        self, deadline: Deadline, result_type: type[Shape], verb: str, *args: Any, body: bytes | None = None
-    ) -> ResponseStream[Shape, bytes]:
-        """Like `stream`, but parse each JSON line of the parts as `result_type`."""
-        def source() -> Generator[Shape, None, bytes]:
-            parts = self.stream(deadline, verb, *args, body=body)
+        self, deadline: Deadline, verb: Streaming[Request, Part, Response], request: Request
+    ) -> ResponseStream[Part, Response]:
+        """Return the rows in the parts of the response."""
+        def source() -> Generator[Part, None, Response]:
+            parts = self.stream(deadline, verb, request)
             for part in parts:
-                yield from (wire.decode_body(result_type, line) for line in part.splitlines())
+                yield from wire.decode_rows(verb.part, part)
             return parts.end
 
         return ResponseStream(source())
 
-    def run_task(
-        self, deadline: Deadline, verb: str, options: Mapping[str, Any], step_type: type[Step],
-        progress: Callable[[Step], None] | None, result_type: type[Shape],
-    ) -> Shape:
-        """Send a long-running request with JSON options, pass each part to `progress`, and return the final result."""
-        parts = self.stream(deadline, verb, body=wire.dump_json(options))
+    def run(
+        self, deadline: Deadline, verb: Streaming[Request, Part, Response], request: Request,
+        progress: Callable[[Part], object] | None, fds: tuple[int, ...] = (),
+    ) -> Response:
+        """Like `call`, and pass each report of progress on."""
+        parts = self.stream(deadline, verb, request, fds)
         for part in parts:
-            update = wire.decode_body(step_type, part)
+            update = wire.decode_body(verb.part, part)
             if progress is not None:
                 progress(update)
-        return wire.decode_body(result_type, parts.end)
+        return parts.end
 
-    def explain(self, deadline: Deadline, ref: str) -> ResponseStream[Placement, Explanation]:
-        """Send EXPLAIN, and return one row per block followed by the summary."""
-        return ResponseStream(_decoding_end(self.rows(deadline, Placement, "EXPLAIN", ref), Explanation))
+
+def _encoded(verb: Verb[Request, Any], request: Request, is_former: bool = False) -> bytes:
+    words, body = wire.encode_request(verb, request)
+    return wire.format_line(verb, *words, length=len(body or b""), is_former=is_former) + (body or b"")
+
+
+def _read(
+    deadline: Deadline, verb: Verb[Request, Response], stream: client_connection.ResponseStream,
+    rest: Resumption[Request, Response],
+) -> Generator[bytes, None, Response]:
+    for part in stream:
+        deadline.wait_s()
+        if (new := rest.take(part)) is not None:
+            yield new
+    return rest.end(wire.decode_body(verb.response, stream.result))
 
 
 class _Unanswerable(errors.Unavailable, errors.Unready):
@@ -139,18 +210,13 @@ class _Unanswerable(errors.Unavailable, errors.Unready):
 
 
 @contextlib.contextmanager
-def _as_unavailable(verb: str, args: tuple[Any, ...]) -> Iterator[None]:
+def _as_unavailable(verb: AnyVerb, args: tuple[Any, ...]) -> Iterator[None]:
     """To someone who reads, a node that is not ready means that the data is unavailable."""
     try:
         yield
     except errors.Unready as error:
-        if VERBS[verb].needs & READ and "ref" in dict(VERBS[verb].args[:1]):
+        if verb.needs & Right.READ and "ref" in dict(verb.args[:1]):
             raise _Unanswerable(str(errors.Unavailable(str(error)).about(str(args[0])))) from None
-        if verb in ("LISTOBJECTS", "FOLDER"):
+        if verb.name in ("LISTOBJECTS", "FOLDER"):
             raise _Unanswerable(str(error)) from None
         raise
-
-
-def _decoding_end(items: ResponseStream[Row, bytes], result_type: type[Shape]) -> Generator[Row, None, Shape]:
-    yield from items
-    return wire.decode_body(result_type, items.end)

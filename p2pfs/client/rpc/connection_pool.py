@@ -1,4 +1,4 @@
-"""The client's pool of connections to its node. Each connection serves one request at a time."""
+"""The client's pool of connections to its node, and the choice of that node. Each serves one request at a time."""
 
 from __future__ import annotations
 
@@ -11,14 +11,18 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.routes import NodeLost, Route
 from p2pfs.cluster.features import explain_unknown_verb
-from p2pfs.net.client_connection import Connection, connect
-from p2pfs.net.framed_socket import TimeLimits
+from p2pfs.net.client_connection import Connection, connect, split_address
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol import wire
+from p2pfs.protocol.hello import HELLO, Greeting
 
 if TYPE_CHECKING:
     import ssl
 
+    from p2pfs.client.rpc.failure_detection import Watchdog
+    from p2pfs.client.rpc.known_nodes import KnownNodes
     from p2pfs.net.bulk_tls import BodyThreads
 
 CONNECT_TIMEOUT_S = 10.0
@@ -26,6 +30,8 @@ PROGRESS_TIMEOUT_S = 20.0
 """TLS shows progress only for a whole record, which takes 17 s at 1 KB/s."""
 MAX_IDLE_S = 240.0
 """Connections idle for longer are not reused, because the node closes them after 300 s."""
+MAX_UNPROVEN_S = 1.0
+"""A request that cannot be repeated takes no connection that was idle for longer: its node may be gone by now."""
 RETRY_DELAY_S = 0.25
 """Delay between attempts to connect to a node that is rejecting connections (docs/internals/LIMITS.md)."""
 MAX_TLS_AGE_S = 60.0
@@ -54,11 +60,19 @@ def default_address() -> str:
 
 
 def is_socket_path(address: str) -> bool:
-    """Return True for the path of a control socket, False for HOST:PORT."""
-    if "/" in address:
-        return True
-    _, colon, port = address.rpartition(":")
-    return not (colon and port.isdigit())
+    """Return True for the path of a control socket, False for one or several HOST:PORT."""
+    ports = (it.rpartition(":")[2] for it in _split(address) if ":" in it)
+    return "/" in address or not any(map(str.isdigit, ports))
+
+
+def _split(addresses: str) -> list[str]:
+    return addresses.replace(",", " ").split()
+
+
+def _is_connection_failure(error: BaseException | None) -> bool:
+    """Return whether the error may mean that the node is gone. One that is `Unready` has said so itself."""
+    kinds = errors.Unreachable, errors.DeadlinePassed, errors.Interrupted
+    return isinstance(error, kinds) and not isinstance(error, errors.Unready)
 
 
 class ClientTimeouts(TimeLimits):
@@ -106,6 +120,7 @@ class PooledConnection(NamedTuple):
     """A pooled connection and its timeouts."""
 
     connection: Connection
+    address: str
     timeouts: ClientTimeouts
     opened_s: float
     idle_since_s: float
@@ -121,13 +136,49 @@ class PooledConnection(NamedTuple):
             self.connection.drop()
 
 
-class Pool:
-    """Connections to one node, opened on demand. Thread-safe and fork-safe."""
+class _Abort:
+    """Ends the waits of some requests, from another thread."""
 
-    def __init__(self, address: str, tls_dir: str | None) -> None:
-        """Raises UsageError for HOST:PORT without a certificate directory."""
-        self.address = address
+    def __init__(self) -> None:
+        self._is_set = threading.Event()
+        self._in_use: set[Connection] = set()
+        self._lock = threading.Lock()
+
+    def set(self) -> None:
+        with self._lock:
+            self._is_set.set()
+            for connection in self._in_use:
+                connection.shutdown()
+
+    def check(self, wait_s: float = 0) -> None:
+        if self._is_set.wait(wait_s):
+            raise errors.Unreachable("the request was abandoned")
+
+    @contextlib.contextmanager
+    def watching(self, connection: Connection) -> Iterator[None]:
+        with self._lock:
+            self.check()
+            self._in_use.add(connection)
+        try:
+            yield
+        finally:
+            with self._lock:  # otherwise `set` could hit the connection's next user
+                self._in_use.discard(connection)
+
+
+class Pool:
+    """Connections to one node at a time, opened on demand. Thread-safe and fork-safe.
+
+    With TLS, it turns to another node if this one fails, and stays there (docs/internals/FAILOVER.md).
+    """
+
+    def __init__(self, address: str, tls_dir: str | None, failover: bool = True) -> None:
+        """Raises UsageError for HOST:PORT without a certificate directory, or for a list with anything else."""
         self.is_local = is_socket_path(address)
+        named = [address] if self.is_local else _split(address)
+        for one in named if len(named) > 1 else ():
+            split_address(one)
+        self._first = self._current = named[0]
         self.max_idle = MAX_IDLE
         self.threads: BodyThreads | None = None
         self._tls_dir = tls_dir
@@ -136,14 +187,31 @@ class Pool:
                 f"{address}: HOST:PORT requires TLS; name the certificate directory with --tls-dir, "
                 "$P2PFS_TLS_DIR, or tls_dir in client.ini"
             )
+        self._known: KnownNodes | None = None
+        if failover and tls_dir is not None and not self.is_local:
+            from p2pfs.client.rpc import known_nodes  # a local command does not pay for these imports
+
+            self._known = known_nodes.KnownNodes(named, tls_dir)
+        self._handshake_s: dict[str, float] = {}
         self._is_closed = False
         self._reset()
+
+    @property
+    def address(self) -> str:
+        """That of the node in use."""
+        return self._current
+
+    @property
+    def has_others(self) -> bool:
+        """Whether there is a node to turn to."""
+        return self._known is not None and len(self._known.addresses) > 1
 
     def _reset(self) -> None:
         self._instance = os.urandom(8).hex()
         self._idle: list[PooledConnection] = []
         self._lock = threading.Lock()
         self._pid = os.getpid()
+        self._watchdog: Watchdog | None = None
 
     def _reset_after_fork(self) -> None:
         # A child shares its parent's idle connections, and the two would read each other's responses. Drop them without
@@ -154,13 +222,22 @@ class Pool:
             for pooled in idle:
                 pooled.close()
 
+    def connection(
+        self, deadline: Deadline, route: Route = Route.FIRST
+    ) -> contextlib.AbstractContextManager[Connection]:
+        """Borrow a connection for one request. It is reused afterwards, unless a failure left it out of sync.
+
+        Raises NodeLost if the node fails meanwhile, and the route allows another one that answers.
+        """
+        return self._borrow(deadline, route, _Abort())
+
     @contextlib.contextmanager
-    def connection(self, deadline: Deadline) -> Iterator[Connection]:
-        """Borrow a connection for one request. It is reused afterwards, unless a failure left it out of sync."""
-        pooled = self._acquire() or self._open(deadline)
+    def _borrow(self, deadline: Deadline, route: Route, abort: _Abort) -> Iterator[Connection]:
+        pooled = self._acquire(route) or self._open(deadline, route, abort)
         pooled.timeouts.deadline = deadline
         try:
-            yield pooled.connection
+            with abort.watching(pooled.connection), self._watching(pooled, route):
+                yield pooled.connection
         except errors.P2pfsError as error:
             if error.is_fatal or pooled.connection.is_broken:
                 pooled.close()
@@ -170,6 +247,9 @@ class Pool:
                 deadline.wait_s()  # Raises instead if the whole operation has timed out.
             if isinstance(error, errors.UnknownVerb):
                 raise explain_unknown_verb(error) from None
+            is_in_doubt = route is not Route.FIRST and _is_connection_failure(error)
+            if is_in_doubt and self._is_lost(pooled.address, deadline, abort):
+                raise NodeLost(f"the node at {pooled.address} has failed ({error})") from None
             raise
         except BaseException:
             # After Ctrl-C, or if the caller stopped reading, the state of the connection is unknown.
@@ -177,45 +257,115 @@ class Pool:
             raise
         self._release(pooled)
 
-    def _acquire(self) -> PooledConnection | None:
+    def _watching(self, pooled: PooledConnection, route: Route) -> contextlib.AbstractContextManager[None]:
+        """A request that cannot be repeated gains nothing by leaving a silent node, which may yet answer."""
+        if route is not Route.REPEATABLE or not self.has_others:
+            return contextlib.nullcontext()
+        from p2pfs.client.rpc.failure_detection import Watchdog
+
+        self._watchdog = self._watchdog or Watchdog(lambda address: self._is_lost(address, Deadline(None), _Abort()))
+        return self._watchdog.watching(pooled.connection, pooled.address)
+
+    def _is_lost(self, address: str, deadline: Deadline, abort: _Abort) -> bool:
+        """Return whether another node is in use, after a new connection has shown which one answers."""
+        if address == self._current and self.has_others:
+            with contextlib.suppress(errors.P2pfsError):  # with nowhere to go, the request's own error or wait counts
+                self._release(self._open(deadline, Route.REPEATABLE, abort))
+        return address != self._current
+
+    def _acquire(self, route: Route) -> PooledConnection | None:
         self._reset_after_fork()
+        max_idle_s = MAX_UNPROVEN_S if route is Route.ONCE and self.has_others else MAX_IDLE_S
         while True:
             with self._lock:
                 if self._is_closed:
                     raise errors.UsageError("the client is closed")
-                if not self._idle:
+                if not self._idle or (route is Route.FIRST and self._current != self._first):
                     return None
                 pooled = self._idle.pop()
-            if self._is_fresh(pooled) and not pooled.connection.can_read():
+            if self._is_fresh(pooled, max_idle_s) and not pooled.connection.can_read():
                 return pooled  # a readable idle connection is closed or has unsolicited data
             pooled.close()
 
-    def _is_fresh(self, pooled: PooledConnection) -> bool:
+    def _is_fresh(self, pooled: PooledConnection, max_idle_s: float) -> bool:
         now = time.monotonic()
-        return now - pooled.idle_since_s < MAX_IDLE_S and (self.is_local or now - pooled.opened_s < MAX_TLS_AGE_S)
+        return now - pooled.idle_since_s < max_idle_s and (self.is_local or now - pooled.opened_s < MAX_TLS_AGE_S)
 
     def _release(self, pooled: PooledConnection) -> None:
         if not pooled.connection.is_broken and pooled.pid == self._pid == os.getpid():
             with self._lock:
-                if not self._is_closed and len(self._idle) < self.max_idle:
+                if not self._is_closed and len(self._idle) < self.max_idle and pooled.address == self._current:
                     self._idle.append(pooled._replace(idle_since_s=time.monotonic()))
                     return
         pooled.close()
 
-    def _open(self, deadline: Deadline) -> PooledConnection:
-        timeouts = ClientTimeouts()
+    def _open(self, deadline: Deadline, route: Route, abort: _Abort) -> PooledConnection:
+        if self._known is None or not self.has_others:
+            return self._open_at(self._first if route is Route.FIRST else self._current, deadline, abort)
+        if route is Route.FIRST:
+            try:
+                return self._open_at(self._first, deadline, abort)
+            except (errors.Unreachable, errors.DeadlinePassed) as error:
+                error.add_note("this request is for one node, so no other was tried; choose one with --node")
+                raise
+        from p2pfs.client.rpc.failure_detection import first_to_answer
+
+        current, losers = self._current, _Abort()
+
+        def check(failures: dict[str, Exception]) -> None:
+            abort.check()
+            deadline.wait_s()
+            # A node that says no is not lost. But its address may have passed to a stranger.
+            error = failures.get(current)
+            if error is not None and not (_is_connection_failure(error) or isinstance(error, errors.IdentityRefused)):
+                raise error
+
+        try:
+            pooled = first_to_answer(
+                list(dict.fromkeys([current, *self._known.addresses])),
+                lambda address: self._open_at(address, deadline, losers, is_patient=address == current), check,
+                self._handshake_s.get(current, 0.0),
+            )
+        finally:
+            losers.set()
+        if pooled.address != current:
+            self._turn(current, pooled)
+        return pooled
+
+    def _turn(self, lost: str, to: PooledConnection) -> None:
+        with self._lock:
+            if self._current != lost:  # another thread was first
+                return
+            self._current, idle, self._idle = to.address, self._idle, []
+        for pooled in idle:
+            pooled.close()
+        import logging  # it writes to standard error, unless the program has other plans
+
+        logging.getLogger("p2pfs.client").warning("p2pfs: no node answers at %s; going on at %s", lost, to.address)
+
+    def _open_at(self, address: str, deadline: Deadline, abort: _Abort, is_patient: bool = True) -> PooledConnection:
+        timeouts, begin = ClientTimeouts(), time.monotonic()
         timeouts.deadline = deadline
         try:
-            connection = self._connect(deadline, timeouts)
+            connection = self._connect(address, timeouts, abort, is_patient)
         except errors.Unreachable as error:
-            raise errors.Unreachable(f"no node answers at {self.address} ({error}); {self._advice(error)}") from None
+            raise errors.Unreachable(f"no node answers at {address} ({error}); {self._advice(error)}") from None
         try:
-            connection.request("HELLO", wire.VERSION, "client", self._instance, int(time.time() * 1000))
+            connection.reset_on_close()
+            with abort.watching(connection):
+                greeting = Greeting(wire.VERSION, "client", self._instance, int(time.time() * 1000))
+                connection.request(HELLO.name, *greeting)
+                if self._known is not None:
+                    self._known.refresh(address, connection)
         except BaseException:
             connection.close()
             raise
+        if connection.is_broken:  # by the refresh, which is no longer due
+            connection.close()
+            return self._open_at(address, deadline, abort, is_patient)
         now = time.monotonic()
-        return PooledConnection(connection, timeouts, now, now, os.getpid())
+        self._handshake_s[address] = now - begin
+        return PooledConnection(connection, address, timeouts, now, now, os.getpid())
 
     def _advice(self, error: errors.Unreachable) -> str:
         if isinstance(error.__cause__, PermissionError):
@@ -224,18 +374,20 @@ class Pool:
             return "a control socket is named by its path, and a node on another machine is HOST:PORT"
         return "start one with `p2pfs-node -c FILE` (see --help), or give its address with --node or P2PFS_NODE"
 
-    def _connect(self, deadline: Deadline, timeouts: ClientTimeouts) -> Connection:
+    def _connect(self, address: str, timeouts: ClientTimeouts, abort: _Abort, is_patient: bool) -> Connection:
         """Connect, retrying if rejected: a node limits new connections per address and second, and has a queue."""
+        deadline = timeouts.deadline
         end = time.monotonic() + deadline.remaining_s()
+        expected_id = None if self._known is None else self._known.expected_id(address)
         while True:
             try:
                 wait_s = deadline.wait_s(CONNECT_TIMEOUT_S)
-                return connect(self.address, self._tls(), wait_s, None, timeouts, threads=self.threads)
+                return connect(address, self._tls(), wait_s, expected_id, timeouts, threads=self.threads)
             except errors.TurnedAway:
                 pause_s = deadline.wait_s(RETRY_DELAY_S)
-                if time.monotonic() > end:
+                if time.monotonic() > end or not is_patient:
                     raise
-                time.sleep(pause_s)
+                abort.check(pause_s)
 
     def _tls(self) -> ssl.SSLContext | None:
         if self._tls_dir is None or self.is_local:
@@ -260,28 +412,26 @@ class AbortablePool(Pool):
     """A view of another pool whose in-flight requests can be aborted. It has no connections of its own."""
 
     def __init__(self, pool: Pool) -> None:
-        super().__init__(pool.address, pool._tls_dir)
+        super().__init__(pool.address, pool._tls_dir, failover=False)
         self._pool = pool
-        self._in_use: set[Connection] = set()
-        self._is_aborted = False
+        self._abort = _Abort()
 
-    @contextlib.contextmanager
-    def connection(self, deadline: Deadline) -> Iterator[Connection]:
+    @property
+    def address(self) -> str:
+        """See `Pool.address`."""
+        return self._pool.address
+
+    @property
+    def has_others(self) -> bool:
+        """See `Pool.has_others`."""
+        return self._pool.has_others
+
+    def connection(
+        self, deadline: Deadline, route: Route = Route.FIRST
+    ) -> contextlib.AbstractContextManager[Connection]:
         """Borrow a connection from the underlying pool. Raises Unreachable after `abort`."""
-        with self._pool.connection(deadline) as connection:
-            with self._lock:
-                if self._is_aborted:
-                    raise errors.Unreachable("the request was abandoned")
-                self._in_use.add(connection)
-            try:
-                yield connection
-            finally:
-                with self._lock:  # otherwise `abort` could hit the connection's next user
-                    self._in_use.discard(connection)
+        return self._pool._borrow(deadline, route, self._abort)
 
     def abort(self) -> None:
-        """Abort all in-flight requests, so that the waiting threads get Unreachable immediately."""
-        with self._lock:
-            self._is_aborted = True
-            for connection in self._in_use:
-                connection.shutdown()
+        """Have the threads get Unreachable that wait for a response, or to connect once more."""
+        self._abort.set()

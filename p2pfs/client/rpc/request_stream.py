@@ -10,15 +10,16 @@ from __future__ import annotations
 import contextlib
 import select
 import time
-from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from collections.abc import Callable, Iterator
+from typing import Any, Generic
 
 from p2pfs import errors
-from p2pfs.client.answers import OnProgress, Progress
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.routes import NodeLost, Route, Undecided
 from p2pfs.net.client_connection import Connection
 from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import Progress, Request, Response, Verb
 
 KEEPALIVE_S = 15.0
 """A keepalive is sent after this long without data. The node gives up after 60 s of silence."""
@@ -26,24 +27,26 @@ BUFFER_BYTES = 64 * 1024
 """Small records are buffered up to this size."""
 
 
-class RequestStream:
+class RequestStream(Generic[Response]):
     """A streaming request whose records are being sent."""
 
     def __init__(
-        self, connection: Connection, deadline: Deadline, verb: str, options: Mapping[str, object],
+        self, connection: Connection, deadline: Deadline, verb: Verb[Request, Response], request: Request,
         progress: OnProgress | None, is_local: bool, clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self.is_local = is_local
         """Whether file descriptors can be passed to the node."""
         self.size: int | None = None
         """Total bytes for progress reports, if known in advance."""
+        self.is_complete = False
+        """Whether the node may have got the last record, and so may commit."""
         self._connection = connection
         self._deadline = deadline
         self._progress = progress
-        given = {key: value for key, value in options.items() if value is not None}
+        self._verb = verb
         self._clock = clock
         self._buffer = bytearray()
-        self._response = connection.stream(verb, body=wire.dump_json(given))
+        self._response = connection.stream(verb.name, body=wire.encode_request(verb, request)[1])
         self._sent_s = clock()
 
     def record(self, name: str, *args: Any, body: bytes | memoryview | None = None, fds: tuple[int, ...] = ()) -> None:
@@ -114,30 +117,42 @@ class RequestStream:
             poll.register(fd, select.POLLIN)
         return {fd for fd, _ in poll.poll(1000 * wait_s)}
 
-    def end(self) -> dict[str, Any]:
+    def end(self) -> Response:
         """Wait for the node's final result after the last record, and return it."""
+        self.is_complete = True
         self.flush()
         for part in self._response:
             self._on_progress(part)
-        return wire.parse_json(self._response.result, dict)
+        return wire.decode_body(self._verb.response, self._response.result)
 
     def _on_progress(self, part: bytes) -> None:
         self._deadline.wait_s()
+        done = self._parse_progress(part)
         if self._progress is not None:
-            done = wire.parse_json(part, dict).get("bytes")
-            if not isinstance(done, int):
-                raise errors.ProtocolError("a progress message has no valid byte count")
             self._progress(Progress(done, self.size))
+
+    def _parse_progress(self, part: bytes) -> int:
+        return wire.decode_body(Progress, part).bytes
 
 
 @contextlib.contextmanager
 def open_request(
-    calls: Calls, verb: str, options: Mapping[str, object], deadline: Deadline, progress: OnProgress | None
-) -> Iterator[RequestStream]:
-    """Open a streaming request. On an exception the connection is closed, and nothing becomes visible."""
-    with calls.pool.connection(deadline) as connection:
-        try:
-            yield RequestStream(connection, deadline, verb, options, progress, calls.pool.is_local)
-        except BaseException:
-            connection.close()
-            raise
+    calls: Calls, verb: Verb[Request, Response], request: Request, deadline: Deadline, progress: OnProgress | None,
+    kind: Callable[..., RequestStream[Any]] = RequestStream, route: Route = Route.REPEATABLE,
+) -> Iterator[RequestStream[Response]]:
+    """Open a streaming request. On an exception the connection is closed, and nothing becomes visible.
+
+    If the node is lost, this raises NodeLost, or after the last record Undecided. It is for the caller to repeat it.
+    """
+    out = None
+    try:
+        with calls.pool.connection(deadline, route) as connection:
+            try:
+                yield (out := kind(connection, deadline, verb, request, progress, calls.pool.is_local))
+            except BaseException:
+                connection.close()
+                raise
+    except NodeLost as lost:
+        if out is not None and out.is_complete:
+            raise Undecided.after(lost) from None
+        raise

@@ -11,7 +11,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from p2pfs import errors
@@ -20,12 +20,17 @@ from p2pfs.access.https_trust import fingerprint
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.share import URL_PATTERN
 from p2pfs.shares import share_links, share_transfer
-from p2pfs.shares.share_transfer import Head
+from p2pfs.shares.share_transfer import Batch, Head
 
 RETRY_PAUSES_S = (0.0, 0.5, 2.0)
 """The pauses after successive failures without progress. The first is often just an idle connection that was closed."""
 OUTAGE_S = 30.0
 """A server that has answered before is tried for this long, so that a download outlasts its restart."""
+_JSON = {"Content-Type": "application/json"}
+_NO_POST = (403, 405, 413, 501)
+
+T = TypeVar("T")
+Read = Callable[[int], bytes]
 
 
 class Url(NamedTuple):
@@ -51,9 +56,15 @@ def parse_url(link: str) -> Url:
     raise errors.UsageError("the share link has an invalid address; expected http[s]://HOST[:PORT]/share/...")
 
 
-def is_expired(error: errors.NotFound) -> bool:
-    """Return whether the whole link has ended, and not only one path is missing."""
-    return str(error) == str(share_links.invalid_link())
+def raise_if_expired(error: errors.NotFound) -> None:
+    """Raise the error if the whole link has ended, and not only one path is missing."""
+    if str(error) == str(share_links.invalid_link()):
+        raise error
+
+
+def changed(path: str) -> errors.Refused:
+    """Return the error for a file that is no longer the one that was listed, or begun."""
+    return errors.Refused(f"{path[:255]!r} changed during the download; get it again")
 
 
 class Remote:
@@ -65,6 +76,8 @@ class Remote:
     def __init__(self, link: str, deadline: Deadline) -> None:
         self.url = url = parse_url(link)
         self.received_bytes = 0
+        self.has_batches = False
+        """Whether the server has said that it takes batches, and nothing on the way has refused one."""
         self._deadline = deadline
         self._failures = 0
         self._failing_since = 0.0
@@ -77,32 +90,57 @@ class Remote:
         """Close the connection."""
         self._connection.close()
 
-    def head(self, path: str, after: str = "") -> Head:
+    def open(self) -> Head:
+        """Describe what the link names. A folder's entries may be left out."""
+        head = self.head(self.url.path, batches="")
+        self.has_batches = head.has_batches
+        return head
+
+    def head(self, path: str, **query: str) -> Head:
         """Describe a file, or return a page of a folder."""
         while True:
-            with self._attempt(), self._request(path, stop=0, after=after) as read:
+            with self._attempt(), self._request(path, None, stop=0, **query) as read:
                 return share_transfer.read_head(read)
+
+    def digests(self, path: str, size: int) -> tuple[Head, list[bytes]]:
+        """Return the digest of each piece of a file that was listed with this size."""
+        while True:
+            with self._attempt(), self._request(path, None, have=size) as read:
+                head = share_transfer.read_head(read)
+                if head.size != size:
+                    raise changed(path)
+                return head, [read(share_transfer.DIGEST_BYTES) for _ in share_transfer.spans(0, size)]
+
+    def post(self, path: str, make: Callable[[], Batch], parse: Callable[[Read], Iterator[T]]) -> Iterator[T]:
+        """Send a batch, and yield what `parse` makes of the response. After a failure, `make` must ask for the rest.
+
+        It returns an empty batch when nothing is left.
+        """
+        while any(batch := make()):
+            with self._attempt(), self._request(path, share_transfer.encode_record(batch)) as read:
+                for item in parse(read):
+                    self._failures = 0
+                    yield item
 
     def pieces(
         self, path: str, start: int = 0, stop: int | None = None, part: int | None = None,
-        on_private: Callable[[], object] | None = None,
+        on_head: Callable[[Head], object] = bool,
     ) -> Iterator[bytes]:
         """Yield a verified range of one version of a file.
 
         Pieces are taken from the open file `part` for as long as they match the server's digests. So a resumed download
-        needs no record of where its bytes came from. If the file was private, `on_private` is called before any piece.
+        needs no record of where its bytes came from. `on_head` is called before any piece.
         """
         have, version = 0 if part is None else os.fstat(part).st_size, None
         while True:
-            with self._attempt(), self._request(path, start=start, stop=stop, have=have) as read:
+            with self._attempt(), self._request(path, None, start=start, stop=stop, have=have) as read:
                 head = share_transfer.read_head(read)
                 if head.size is None:
                     raise errors.UsageError(f"{head.name[:255]!r} is a folder, not a file; get it with -o PATH")
                 if version not in (None, head.version):
-                    raise errors.Refused(f"{head.name[:255]!r} changed during the download; get it again")
+                    raise changed(head.name)
                 version = head.version
-                if head.is_private and on_private:
-                    on_private()
+                on_head(head)
                 for offset, length in share_transfer.spans(start, head.size if stop is None else min(stop, head.size)):
                     if part is not None and offset + length <= have:
                         data = os.pread(part, length, offset)
@@ -132,18 +170,24 @@ class Remote:
             self._failures += 1
 
     @contextlib.contextmanager
-    def _request(self, path: str, **query: int | str | None) -> Iterator[Callable[[int], bytes]]:
+    def _request(self, path: str, body: bytes | None, **query: int | str | None) -> Iterator[Read]:
         """Yield a function that reads exactly so many bytes of the response."""
         given = urlencode({name: it for name, it in query.items() if it is not None}, errors="surrogateescape")
-        connection, response = self._connection, None
+        url = f"{self.url.root}/{quote(path, errors='surrogateescape')}?transfer&{given}"
+        connection, response, is_read = self._connection, None, False
         try:
             with self._network():
-                connection.request("GET", f"{self.url.root}/{quote(path, errors='surrogateescape')}?transfer&{given}")
+                connection.request("POST" if body else "GET", url, body, _JSON if body else {})
                 response = connection.getresponse()
+                if body and response.status in _NO_POST:
+                    self.has_batches = False
+                    raise errors.Unsupported(f"the link's server or its proxy refuses batches (HTTP {response.status})")
                 _check_status(response)
             yield partial(self._read, response)
+            with self._network():
+                is_read = not response.read1(1) if response.chunked else response.length == 0
         finally:
-            if response is None or response.length != 0:  # the rest may be endless
+            if not is_read:  # the rest may be endless
                 connection.close()
             if response is not None:
                 response.close()

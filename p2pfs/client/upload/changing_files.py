@@ -6,7 +6,7 @@ import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
-from typing import Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from p2pfs import errors
 from p2pfs.client.rpc.request_stream import RequestStream
@@ -95,7 +95,7 @@ class Checksummed(Iterable[bytes]):
 class InlineSender:
     """Sends a file's bytes inline. The file can be restarted, and is dropped if it cannot be read."""
 
-    def __init__(self, out: RequestStream, name: bytes, may_be_small: bool = True, fd: int | None = None) -> None:
+    def __init__(self, out: RequestStream[Any], name: bytes, may_be_small: bool = True, fd: int | None = None) -> None:
         """`may_be_small` allows a single SMALL record. If `fd` is given, its mode and time are stored."""
         self._out = out
         self._name = name

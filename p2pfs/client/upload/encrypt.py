@@ -12,15 +12,14 @@ from typing import IO, Any, NamedTuple
 import xxhash
 
 from p2pfs import errors
-from p2pfs.client.answers import OnProgress
 from p2pfs.client.download.encrypted_metadata import LinesWriter
 from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.part_files import local_path
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
 from p2pfs.client.thread_map import SegmentJob, map_ordered
-from p2pfs.client.upload import notes
+from p2pfs.client.upload import notes, repeat
 from p2pfs.client.upload import send as upload_send
 from p2pfs.client.upload.changing_files import InlineSender, check_any_readable, skip_unreadable, steadily
 from p2pfs.client.upload.receipts import Stored, parse_receipt
@@ -42,6 +41,7 @@ from p2pfs.local.tree_walk import (
     scan,
     stat_attributes,
 )
+from p2pfs.pins.verbs import STORE, StoreOptions
 
 CHUNKER = "fixed-1MiB"
 """Makes each segment exactly one leaf, whatever the cluster's chunker setting is."""
@@ -72,18 +72,27 @@ def new_root_key(secrets: Secrets, kind: str) -> RootKey:
 
 
 def store(
-    calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], secrets: Secrets, kind: str,
+    calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: StoreOptions, secrets: Secrets, kind: str,
     deadline: Deadline, progress: OnProgress | None, selection: FileSelection,
 ) -> Stored:
     """Encrypt and store a path or an open file. The pin is unnamed by default, so that nodes do not learn the name."""
+    # Each attempt has new keys, and so would be another version.
+    send = partial(_store, calls, source, options, secrets, kind, deadline, progress, selection)
+    return repeat.upload(source, selection, send, lambda: upload_send.has_no_commit(options))
+
+
+def _store(
+    calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: StoreOptions, secrets: Secrets, kind: str,
+    deadline: Deadline, progress: OnProgress | None, selection: FileSelection,
+) -> Stored:
     root = new_root_key(secrets, kind)
     secret = secrets.key_file() if kind == "convergent" else None
-    options = {**options, "name": options["name"] or "", "chunker": options["chunker"] or CHUNKER}
+    options = options._replace(chunker=options.chunker or CHUNKER)
     if not isinstance(source, (str, os.PathLike)):
         selection.keeps_attributes = False
         upload_send.record_file_object(selection, source)
         options = notes.announce(calls, options, deadline)
-        with open_request(calls, "STORE", options, deadline, progress) as out:
+        with open_request(calls, STORE, options, deadline, progress, route=repeat.route_for(source)) as out:
             sent = EncryptingSender(out, secret, selection).send_file_object(source, root)
             return _finish(out, options, sent, selection)
     path = local_path(source)
@@ -93,7 +102,7 @@ def store(
     if first.kind == "file":
         selection.keeps_attributes = False  # a single file has no encrypted metadata to hold them
     options = notes.announce(calls, options, deadline)
-    with open_request(calls, "STORE", options, deadline, progress) as out:
+    with open_request(calls, STORE, options, deadline, progress) as out:
         out.size = size
         sender = EncryptingSender(out, secret, selection)
         sent = sender.path(first.path, root) if first.kind == "file" else sender.send_tree(first, events, root)
@@ -101,27 +110,34 @@ def store(
 
 
 def store_object(
-    calls: Calls, source: str | os.PathLike[str] | IO[bytes] | Event, name: str, options: dict[str, Any],
+    calls: Calls, source: str | os.PathLike[str] | IO[bytes] | Event, name: str, options: StoreOptions,
     deadline: Deadline, progress: OnProgress | None, selection: FileSelection, is_private: bool = False,
 ) -> Stored:
     """Encrypt a file with a new key and store it as the object `name`. The node wraps the key with a master key."""
-    root = RootKey(os.urandom(KEY_BYTES))
-    file = next(scan(local_path(source), selection)) if isinstance(source, (str, os.PathLike)) else source
-    with open_request(calls, "STORE", {**options, "chunker": CHUNKER, "sha256": False}, deadline, progress) as out:
-        sender = EncryptingSender(out, None, selection)
-        if isinstance(file, Event):
-            out.size = file.size
-            sent = sender.path(file.path, root)
-        else:
-            upload_send.record_file_object(selection, file)
-            sent = sender.send_file_object(file, root)
-        stored = _finish(out, options, sent, selection)
-    if not options.get("dry_run"):
-        upload_send.link_object(calls, stored.cid, name, is_private or selection.is_root_private, deadline, root.key)
+    options = options._replace(chunker=CHUNKER, sha256=False)
+
+    def send() -> tuple[Stored, bytes]:
+        root = RootKey(os.urandom(KEY_BYTES))
+        file = next(scan(local_path(source), selection)) if isinstance(source, (str, os.PathLike)) else source
+        with open_request(calls, STORE, options, deadline, progress, route=repeat.route_for(source)) as out:
+            sender = EncryptingSender(out, None, selection)
+            if isinstance(file, Event):
+                out.size = file.size
+                sent = sender.path(file.path, root)
+            else:
+                upload_send.record_file_object(selection, file)
+                sent = sender.send_file_object(file, root)
+            return _finish(out, options, sent, selection), root.key
+
+    stored, key = repeat.upload(source, selection, send, lambda: upload_send.has_no_commit(options))
+    if not options.dry_run:
+        upload_send.link_object(calls, stored.cid, name, is_private or selection.is_root_private, deadline, key)
     return stored._replace(name=name, link=None)
 
 
-def _finish(out: RequestStream, options: dict[str, Any], sent: tuple[RootKey, int], selection: FileSelection) -> Stored:
+def _finish(
+    out: RequestStream[Any], options: StoreOptions, sent: tuple[RootKey, int], selection: FileSelection
+) -> Stored:
     root, size = sent
     notes.send(out, options, selection, partial(seal, root.key, os.urandom(NONCE_BYTES)))
     stored = parse_receipt(out.end(), selection)
@@ -131,7 +147,7 @@ def _finish(out: RequestStream, options: dict[str, Any], sent: tuple[RootKey, in
 class EncryptingSender:
     """Encrypts and sends the content of one store. With `secret`, file keys are convergent (derived from content)."""
 
-    def __init__(self, out: RequestStream, secret: bytes | None, selection: FileSelection) -> None:
+    def __init__(self, out: RequestStream[Any], secret: bytes | None, selection: FileSelection) -> None:
         self._out = out
         self._secret = secret
         self._selection = selection
@@ -261,7 +277,7 @@ def _stream_jobs(cipher: Cipher, read: Callable[[int], bytes]) -> Iterator[Segme
 class ChunkReader:
     """Reads a file object in chunks of exactly the requested length, except for the last."""
 
-    def __init__(self, out: RequestStream, file: IO[bytes]) -> None:
+    def __init__(self, out: RequestStream[Any], file: IO[bytes]) -> None:
         self._pieces = upload_send.stream_chunks(out, file)
         self._rest = b""
         self.done = 0

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from p2pfs.client.notebook import add_notebook_repr
-from p2pfs.client.parity_answers import Survives
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.json_records import decode
+from p2pfs.formats.stripes.status_records import Survival
 from p2pfs.local.file_selection import FileSelection, SkippedEntry
 from p2pfs.local.pattern_check import UnmatchedPattern
+from p2pfs.pins.verbs import Receipt
 
 
 class Stored(NamedTuple):
@@ -44,7 +43,7 @@ class Stored(NamedTuple):
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`. MAP is the CID of the stripe map, if any stripe was written. `pending` means
     that some leaves got replicas instead, and are converted later."""
-    survives: Survives | None = None
+    survives: Survival | None = None
     """The failures that the stripes could survive when they were written. None if there are none."""
     excluded: int = 0
     """The number of entries that patterns or `one_file_system` excluded. A directory counts as one."""
@@ -52,18 +51,21 @@ class Stored(NamedTuple):
     """After a dry run, those entries. Directories end with a slash."""
     unmatched: list[UnmatchedPattern] = []  # noqa: RUF012 - never changed in place
     """Exclude patterns that matched nothing. Of those in files, only the ones that seem to be mistakes."""
+    sent_bytes: int = 0
+    """The bytes of `size` that were sent to the node, before any compression, or that it read from the files."""
+    reused_bytes: int = 0
+    """The other bytes, which the cluster had already."""
+    better_chunker: str | None = None
+    """A chunker with which this version would have shared most of its space with the previous one."""
 
 
-def parse_receipt(response: dict[str, Any], selection: FileSelection, top: bytes = b"") -> Stored:
-    """Parse the node's response to a store of the path `top`. Raises ProtocolError."""
-    stored = decode(Stored, response)
+def parse_receipt(receipt: Receipt, selection: FileSelection, top: bytes = b"") -> Stored:
+    """Add what the client knows to the node's response to a store of the path `top`."""
     # The node's paths start with the root's name, so replace that with the local path.
     prefix = os.fsdecode(top)
-    node_skipped = [one._replace(path=prefix + "".join(one.path.partition("/")[1:])) for one in stored.left_out]
-    return stored._replace(
+    node_skipped = [SkippedEntry(prefix + "".join(path.partition("/")[1:]), *rest) for path, *rest in receipt.left_out]
+    return Stored(**receipt._asdict())._replace(
         left_out=[*selection.skipped, *node_skipped], lost=selection.lost_modes, excluded=selection.excluded,
         excluded_paths=selection.excluded_paths, unmatched=selection.unmatched,
+        sent_bytes=receipt.size - receipt.reused_bytes,
     )
-
-
-add_notebook_repr(globals())

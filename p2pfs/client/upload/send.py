@@ -1,4 +1,4 @@
-"""Turns files, directories and streams into STORE and IMPORT records, which `rpc/request_stream.py` sends."""
+"""Turns paths and streams into STORE and IMPORT requests."""
 
 from __future__ import annotations
 
@@ -9,98 +9,139 @@ import itertools
 import os
 import socket
 import stat
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import IO, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME
-from p2pfs.client.answers import Imported, OnProgress
 from p2pfs.client.part_files import local_errors, local_path
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
-from p2pfs.client.upload import notes
-from p2pfs.client.upload.changing_files import SMALL_BYTES as SMALL_BYTES
+from p2pfs.client.upload import notes, repeat
 from p2pfs.client.upload.changing_files import (
-    Checksummed,
-    InlineSender,
-    changed_error,
-    check_any_readable,
-    read_chunks,
-    steadily,
+    SMALL_BYTES,
 )
 from p2pfs.client.upload.receipts import Stored, parse_receipt
+from p2pfs.client.upload.send_tree import send_scanned
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.directory import quote_name
-from p2pfs.formats.json_records import decode
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.local.tree_walk import (
     Event,
-    ReadFailed,
     base_name,
     has_unsized_content,
-    is_unchanged,
-    open_file,
     reading,
     scan,
     stat_attributes,
 )
+from p2pfs.pins.delta_verbs import PREVIOUS, Previous, PreviousQuery
+from p2pfs.pins.verbs import (
+    IMPORT,
+    LINKOBJECT,
+    OBJECT,
+    OBJECTWITHKEY,
+    STORE,
+    FullLinkRequest,
+    Imported,
+    KeyedLinkRequest,
+    LinkRequest,
+    StoreOptions,
+)
 from p2pfs.protocol import wire
 
 
+class ReuseOptions(NamedTuple):
+    """How a store finds what it need not send: see `Client.store`."""
+
+    like: str | None = None
+    rehash: bool = False
+    default_chunker: str | None = None
+    on_compare: OnProgress | None = None
+    object_name: str = ""
+    """The object that the content is to replace."""
+
+
+_DEFAULTS = ReuseOptions()
+
+
 def store(
-    calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], deadline: Deadline,
-    progress: OnProgress | None, selection: FileSelection | None = None,
+    calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: StoreOptions, deadline: Deadline,
+    progress: OnProgress | None, selection: FileSelection | None = None, reuse: ReuseOptions = _DEFAULTS,
 ) -> Stored:
     """Store an open file or a path. `selection` selects the entries of a directory."""
     selection = selection or FileSelection()
-    is_live = not selection.is_strict and calls.pool.is_local
     if not isinstance(source, (str, os.PathLike)):
-        return _store_open_file(calls, source, options, deadline, progress, selection, is_live)
-    path = local_path(source)
-    if options["name"] is None:
-        options["name"] = os.fsdecode(base_name(os.fsencode(path)))
-    return _store_path(calls, path, options, deadline, progress, selection, is_live)
+        if reuse.like is not None:
+            raise errors.UsageError("only a path can be compared with another version, and not a stream")
+        return repeat.upload(
+            source, selection, lambda: _store_open_file(calls, source, options, deadline, progress, selection, reuse),
+            lambda: has_no_commit(options),
+        )
+    path, seen = local_path(source), repeat.Fingerprint(selection)
+
+    def send() -> Stored:
+        events = scan(path, selection) if calls.pool.is_local else seen.of(scan(path, selection))
+        return _store_path(calls, path, events, options, deadline, progress, selection, reuse)
+
+    # A version is a name with a CID, so the same content is the same version.
+    return repeat.upload(
+        path, selection, send, lambda: has_no_commit(options) or seen.matches(scan(path, selection.fresh_copy()))
+    )
+
+
+def has_no_commit(options: StoreOptions) -> bool:
+    """Return whether a STORE makes nothing visible."""
+    return options.dry_run or not options.pinned
 
 
 def _store_path(
-    calls: Calls, path: str, options: dict[str, Any], deadline: Deadline, progress: OnProgress | None,
-    selection: FileSelection, is_live: bool,
+    calls: Calls, path: str, events: Iterator[Event], options: StoreOptions, deadline: Deadline,
+    progress: OnProgress | None, selection: FileSelection, reuse: ReuseOptions,
 ) -> Stored:
-    events = scan(path, selection)
     # Reject a path that cannot be stored at all before contacting a node.
     first = next(events)
     size = total_size(path, selection) if progress is not None else None
-    options = notes.announce(calls, options, deadline)
-    with open_request(calls, "STORE", options, deadline, progress) as out:
-        out.size = size
-        if is_live:
-            out.record("LIVE")
-        TreeSender(out, selection).send(itertools.chain([first], events))
-        notes.send(out, options, selection)
-        return parse_receipt(out.end(), selection, first.path)
+    options, previous = _prepare(calls, options, reuse, deadline, first.kind == "enter" or first.size > SMALL_BYTES)
+    if previous is None:
+        return send_scanned(calls, itertools.chain([first], events), options, deadline, progress, selection, size)
+    from p2pfs.client.upload.send_changes import ChangeStore  # slow to load, and a small file does not need it
+
+    changes = ChangeStore(calls, deadline, options, selection, progress, reuse.on_compare, size)
+    return changes.run(first, events, previous, reuse.rehash)
 
 
-def store_scanned(
-    calls: Calls, file: Event, options: dict[str, Any], deadline: Deadline, progress: OnProgress,
-    selection: FileSelection,
-) -> Stored:
-    """Store one file that a scan found. Unlike `store`, it does not follow a link that has replaced the file."""
-    with open_request(calls, "STORE", options, deadline, progress) as out:
-        if not selection.is_strict and calls.pool.is_local:
-            out.record("LIVE")
-        TreeSender(out, selection).send([file])
-        return parse_receipt(out.end(), selection, file.path)
+def _prepare(
+    calls: Calls, options: StoreOptions, reuse: ReuseOptions, deadline: Deadline, is_compared: bool
+) -> tuple[StoreOptions, Previous | None]:
+    """Complete the options. If the source `is_compared` and the node can do that, also return what with."""
+    previous = None
+    if is_compared or reuse.like is not None or reuse.default_chunker is not None:
+        name, chunker = reuse.object_name or options.name, options.chunker
+        try:
+            previous = calls.call(
+                deadline, PREVIOUS, PreviousQuery(name, reuse.like, chunker, options.hash, reuse.default_chunker)
+            )
+            calls.knows_notes, chunker = True, previous.chunker
+        except errors.UnknownVerb:  # a node of 0.9.0 gets everything
+            chunker = reuse.default_chunker if chunker is None else chunker
+        options = options._replace(chunker=chunker)
+    return notes.announce(calls, options, deadline), previous if is_compared else None
+
+
+def default_name(source: str | os.PathLike[str]) -> str:
+    """Return the last component of a path."""
+    return os.fsdecode(base_name(os.fsencode(local_path(source))))
 
 
 def _store_open_file(
-    calls: Calls, file: IO[bytes], options: dict[str, Any], deadline: Deadline, progress: OnProgress | None,
-    selection: FileSelection, is_live: bool,
+    calls: Calls, file: IO[bytes], options: StoreOptions, deadline: Deadline, progress: OnProgress | None,
+    selection: FileSelection, reuse: ReuseOptions,
 ) -> Stored:
-    options = notes.announce(calls, options, deadline)
-    with open_request(calls, "STORE", options, deadline, progress) as out:
+    options, _ = _prepare(calls, options, reuse, deadline, is_compared=False)
+    with open_request(calls, STORE, options, deadline, progress, route=repeat.route_for(file)) as out:
         fd = regular_file_fd(file)
-        if is_live and fd is not None:
+        if not selection.is_strict and out.is_local and fd is not None:
             out.record("LIVE")
         if selection.keeps_attributes and fd is not None:
             out.buffer_record("META", *stat_attributes(os.fstat(fd)))
@@ -122,26 +163,22 @@ def object_name(source: str | os.PathLike[str] | IO[bytes], name: str) -> str:
         return name
     if path is None:
         raise errors.UsageError(f"{name}: unnamed input needs an object key: {SCHEME}BUCKET/KEY")
-    return f"{name.rstrip('/')}/{os.fsdecode(base_name(os.fsencode(path)))}"
+    return f"{name.rstrip('/')}/{default_name(path)}"
 
 
 def link_object(calls: Calls, cid: CID, name: str, is_private: bool, deadline: Deadline, key: bytes = b"") -> str:
     """Make stored content an object, and return its full name. `key` is the one that it was encrypted with."""
-    if is_private and notes.are_known(calls, deadline):
-        response = calls.stream(deadline, "PRIVATEOBJECT", cid, name, body=key)
-    elif key:
-        response = calls.stream(deadline, "OBJECTWITHKEY", cid, name, body=key)
-    else:
-        response = calls.stream(deadline, "OBJECT", str(cid), name)
-    return wire.decode_body(_Object, response.end).name
-
-
-class _Object(NamedTuple):
-    name: str
+    write_id = repeat.new_write_id(calls, deadline)
+    if write_id or (is_private and notes.are_known(calls, deadline)):
+        request = FullLinkRequest(cid, name, int(is_private), write_id, key)
+        return calls.call(deadline, LINKOBJECT, request, route=repeat.route_of_write(write_id)).name
+    if key:
+        return calls.call(deadline, OBJECTWITHKEY, KeyedLinkRequest(cid, name, key)).name
+    return calls.call(deadline, OBJECT, LinkRequest(str(cid), name)).name
 
 
 def import_car(
-    calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: dict[str, Any], deadline: Deadline,
+    calls: Calls, source: str | os.PathLike[str] | IO[bytes], options: StoreOptions, deadline: Deadline,
     progress: OnProgress | None,
 ) -> Imported:
     """Import a CAR from a path or an open file."""
@@ -152,9 +189,14 @@ def import_car(
             label = quote_name(os.fsencode(path))
             with local_errors():
                 source = stack.enter_context(open(path, "rb", buffering=0))
-        out = stack.enter_context(open_request(calls, "IMPORT", options, deadline, progress))
-        send_stream(out, source, label)
-        return decode(Imported, out.end())
+        file = source
+
+        def send() -> Imported:
+            with open_request(calls, IMPORT, options, deadline, progress, route=repeat.route_for(file)) as out:
+                send_stream(out, file, label)
+                return out.end()
+
+        return repeat.upload(file, FileSelection(), send, lambda: True)  # a CAR names its roots
 
 
 def total_size(path: str, selection: FileSelection) -> int:
@@ -162,7 +204,7 @@ def total_size(path: str, selection: FileSelection) -> int:
     return sum(event.size for event in scan(path, selection.fresh_copy()))
 
 
-def send_open_file(out: RequestStream, file: IO[bytes]) -> None:
+def send_open_file(out: RequestStream[Any], file: IO[bytes]) -> None:
     """Send a file object as the root. A local node reads a regular file itself; anything else is streamed."""
     fd = regular_file_fd(file) if out.is_local else None
     if fd is not None:
@@ -199,14 +241,14 @@ def _raw_file(file: IO[bytes]) -> io.FileIO | None:
     return raw if type(raw) is io.FileIO else None
 
 
-def send_stream(out: RequestStream, file: IO[bytes], label: str | None = None) -> None:
+def send_stream(out: RequestStream[Any], file: IO[bytes], label: str | None = None) -> None:
     """Send the rest of a file object as PART records and END, with one PART in memory at a time."""
     for piece in stream_chunks(out, file, label):
         out.record("PART", body=piece)
     out.record("END")
 
 
-def stream_chunks(out: RequestStream, file: IO[bytes], label: str | None = None) -> Iterator[bytes]:
+def stream_chunks(out: RequestStream[Any], file: IO[bytes], label: str | None = None) -> Iterator[bytes]:
     """Yield the rest of a file object as data arrives, sending keepalives meanwhile.
 
     If the client opened the file, `label` is its name, and OS errors become NotFound or Refused. Errors from a caller's
@@ -244,99 +286,3 @@ def _pollable_fd(file: IO[bytes]) -> int | None:
         with contextlib.suppress(OSError):
             fcntl.fcntl(fd, fcntl.F_SETPIPE_SZ, wire.MAX_PART)
     return fd
-
-
-# --- directories --------------------------------------------------------------------------------------
-# Sends a local file, symbolic link or directory tree to the node.
-
-class TreeSender:
-    """Converts the events of a scan into STORE records."""
-
-    def __init__(self, out: RequestStream, selection: FileSelection) -> None:
-        self._out = out
-        self._selection = selection
-
-    def send(self, events: Iterable[Event]) -> None:
-        """Send all events. Raises what `local_tree.scan` raises, and Refused, also if nothing in a directory was
-        readable.
-        """
-        depth = count = 0
-        for event in events:
-            if self._selection.keeps_attributes and event.info is not None and event.kind != "file":
-                self._out.buffer_record("META", *stat_attributes(event.info))
-            if event.kind == "enter":
-                self._out.buffer_record("DIR", event.name)
-                depth += 1
-            elif event.kind == "leave":
-                depth -= 1
-                if not depth:
-                    check_any_readable(self._selection, count)
-                self._out.buffer_record("END")
-            elif event.kind == "symlink":
-                self._out.buffer_record("LINK", event.name, body=event.target)
-                count += 1
-            elif not depth:
-                self._send_file(event, is_root=True)
-            else:
-                try:
-                    self._send_file(event, is_root=False)
-                    count += 1
-                except (ReadFailed, errors.NotFound) as error:
-                    self._selection.skip(event.path, error)
-
-    def _send_file(self, event: Event, is_root: bool) -> None:
-        """Send a regular file, by descriptor where possible. Small files in a directory are sent inline."""
-        fd = open_file(event.path)
-        try:
-            if not is_root and self._try_send_small(event, fd):
-                return
-            size = os.fstat(fd).st_size
-            with reading(event.path):
-                size_unknown = has_unsized_content(fd, size)
-            if self._out.is_local and not size_unknown and (is_root or size > SMALL_BYTES):
-                if self._selection.keeps_attributes:
-                    self._out.buffer_record("META", *stat_attributes(os.fstat(fd)))
-                self._out.record("FD", event.name, fds=(fd,))
-                return
-            attrs_fd = fd if self._selection.keeps_attributes else None
-            with InlineSender(self._out, event.name, not is_root, attrs_fd) as file:
-                if size_unknown:
-                    file.send(read_chunks(event.path, fd, None))
-                else:
-                    self._send_inline(file, event.path, fd)
-        finally:
-            os.close(fd)
-
-    def _try_send_small(self, event: Event, fd: int) -> bool:
-        """Try the fast path for a small file that is not changing, and return whether it was sent."""
-        st = os.fstat(fd)
-        if st.st_size > SMALL_BYTES:
-            return False
-        try:
-            data = os.pread(fd, SMALL_BYTES + 1, 0)
-        except OSError:
-            return False
-        is_stable = is_unchanged(st, os.fstat(fd))
-        if not is_stable and self._selection.is_strict:
-            raise changed_error(quote_name(event.path))
-        if len(data) != st.st_size or not is_stable:
-            return False
-        if self._selection.keeps_attributes:
-            self._out.buffer_record("META", *stat_attributes(st))
-        self._out.buffer_record("SMALL", event.name, body=data)
-        return True
-
-    def _send_inline(self, file: InlineSender, path: bytes, fd: int) -> None:
-        def send(size: int) -> int:
-            data = Checksummed(read_chunks(path, fd, size))
-            file.send(data)
-            return data.checksum()
-
-        steadily(
-            self._selection,
-            path,
-            quote_name(path),
-            fd,
-            send,
-            lambda size: Checksummed(read_chunks(path, fd, size)).checksum(),
-        )

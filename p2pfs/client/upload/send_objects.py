@@ -2,27 +2,35 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import threading
 from collections.abc import Callable, Iterator
-from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from concurrent.futures import FIRST_COMPLETED, Future, wait
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.base.thread_pool import ThreadPool
 from p2pfs.buckets.names import SCHEME, split_name
-from p2pfs.client.answers import OnProgress, Progress
-from p2pfs.client.bucket_answers import StoredObjects
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.buckets.verbs import PUTOBJECTS, BatchedObject, ByBucket
+from p2pfs.client.answers import StoredObjects
+from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.upload import notes, send
+from p2pfs.client.rpc.routes import NodeLost, Undecided
+from p2pfs.client.upload import notes, repeat, send
 from p2pfs.client.upload.changing_files import check_any_readable
+from p2pfs.client.upload.receipts import Stored
+from p2pfs.client.upload.send_tree import send_scanned
 from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.formats.json_records import encode
 from p2pfs.ledger.rows import MAX_KEY_BYTES
 from p2pfs.local.file_selection import FileSelection, is_private
 from p2pfs.local.tree_walk import Event, ReadFailed, is_unchanged, open_file, reading, scan
+from p2pfs.pins.verbs import StoreOptions
 from p2pfs.protocol import block_batch, object_batch, wire
+from p2pfs.protocol.verbs import Progress
 
 CONCURRENT_REQUESTS = 4
 MAX_PENDING = 2 * CONCURRENT_REQUESTS
@@ -39,7 +47,7 @@ class ObjectsUpload:
     """One upload of a directory. The calling thread scans it and reads the small files."""
 
     def __init__(
-        self, calls: Calls, name: str, options: dict[str, Any], selection: FileSelection, deadline: Deadline,
+        self, calls: Calls, name: str, options: StoreOptions, selection: FileSelection, deadline: Deadline,
         progress: OnProgress | None, encrypts: bool = False,
     ) -> None:
         """`name` is `s3://BUCKET/PREFIX/`. `options` are for STORE; with any of them, files are sent one by one.
@@ -83,7 +91,7 @@ class ObjectsUpload:
                     pending.remove(future)
                     future.result()
 
-        threads = ThreadPoolExecutor(CONCURRENT_REQUESTS, "store")
+        threads = ThreadPool(CONCURRENT_REQUESTS, "store")
         try:
             for request in requests:
                 pending.add(threads.submit(request))
@@ -95,7 +103,7 @@ class ObjectsUpload:
                 error.add_note(f"at least {self._objects} objects were stored in {self._name}, and they stay")
             raise
         finally:
-            threads.shutdown(cancel_futures=True)
+            threads.close()
 
     def _files(self, path: str) -> Iterator[_File]:
         """Yield each file, and record the entries that cannot be objects."""
@@ -126,27 +134,29 @@ class ObjectsUpload:
     def _requests(self, path: str) -> Iterator[Callable[[], None]]:
         batch: list[tuple[object, bytes]] = []
         batch_bytes, keeps_private = 0, notes.are_known(self._calls, self._deadline)
+        write_id = repeat.new_write_id(self._calls, self._deadline)
         for file in self._files(path):
             try:
-                data = None if self._options else _read_small(file.event)
+                data = None if self._options != StoreOptions() else _read_small(file.event)
             except (ReadFailed, errors.NotFound) as error:
                 self._selection.skip(file.event.path, error)
                 continue
             if data is None:
                 yield partial(self._send_file, file)
                 continue
-            item = {"private": file.key} if file.is_private and keeps_private else file.key
+            says_more = write_id or (file.is_private and keeps_private)
+            item = encode(BatchedObject(file.key, file.is_private, write_id)) if says_more else file.key
             batch.append((item, data))
             batch_bytes += len(data) + len(wire.dump_json(item))
             if len(batch) == object_batch.MAX_ITEMS or batch_bytes > block_batch.BATCH_BYTES:
-                yield partial(self._send_batch, batch)
+                yield partial(self._send_batch, batch, write_id)
                 batch, batch_bytes = [], 0
         if batch:
-            yield partial(self._send_batch, batch)
+            yield partial(self._send_batch, batch, write_id)
 
-    def _send_batch(self, batch: list[tuple[object, bytes]]) -> None:
-        with self._pool.connection(self._deadline) as connection:
-            connection.request("PUTOBJECTS", self._bucket, body=object_batch.pack(batch))
+    def _send_batch(self, batch: list[tuple[object, bytes]], write_id: str) -> None:
+        content, route = object_batch.pack(batch), repeat.route_of_write(write_id)
+        self._calls.call(self._deadline, PUTOBJECTS, ByBucket(self._bucket), content, route)
         size = sum(len(data) for _, data in batch)
         self._count(len(batch), size)
         self._advance(size)
@@ -159,7 +169,7 @@ class ObjectsUpload:
             self._advance(progress.bytes - sent)
             sent = progress.bytes
 
-        options = {**self._options, "name": "", "pinned": False, "sha256": False}
+        options = self._options._replace(pinned=False, sha256=False)
         selection = FileSelection(is_strict=self._selection.is_strict)
         name = f"{SCHEME}{self._bucket}/{file.key}"
         try:
@@ -170,7 +180,7 @@ class ObjectsUpload:
                     self._calls, event, name, options, self._deadline, on_progress, selection, file.is_private
                 )
             else:
-                stored = send.store_scanned(self._calls, event, options, self._deadline, on_progress, selection)
+                stored = self._send_content(event, options, on_progress, selection)
         except (ReadFailed, errors.NotFound) as error:
             self._selection.skip(event.path, error)
             return
@@ -179,6 +189,16 @@ class ObjectsUpload:
         self._selection.skipped.extend(stored.left_out)
         self._count(1, stored.size)
         self._advance(stored.size - sent)
+
+    def _send_content(
+        self, event: Event, options: StoreOptions, progress: OnProgress, selection: FileSelection
+    ) -> Stored:
+        """Send a file whole. If its node is lost, send what the cluster still lacks."""
+        with contextlib.suppress(NodeLost, Undecided):  # only the link commits
+            return send_scanned(self._calls, [event], options, self._deadline, progress, selection)
+        selection.start_over()
+        path = os.fsdecode(event.path)
+        return send.store(self._calls, path, options, self._deadline, progress, selection, send.ReuseOptions())
 
     def _count(self, objects: int, size: int) -> None:
         with self._lock:

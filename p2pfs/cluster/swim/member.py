@@ -1,4 +1,4 @@
-"""A row of the SWIM membership table, and its JSON encoding.
+"""A row of the SWIM membership table, and its limits.
 
 Merging keeps the row with the larger `precedence`, so it is commutative, associative, idempotent and monotonic. The
 order is SWIM's (Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infection-style Process Group Membership
@@ -8,21 +8,19 @@ Protocol", 2002, section 4.2), with ties broken by the row's content.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
 from typing import Annotated, Any, NamedTuple
 
-from p2pfs import errors
-from p2pfs.disks.disk_report import MAX_DISKS, Fill
+from p2pfs.disks.fill_level import MAX_DISKS, Fill
 from p2pfs.formats.json_records import (
-    PRINTABLE,
     REQUIRED,
     at_most,
     between,
-    decode,
     matches,
     satisfies,
 )
+from p2pfs.formats.placement import PART_TIME_ZONE
 from p2pfs.protocol.arguments import ADDRESS
+from p2pfs.protocol.hello import ID, MAX_TEXT, MemberId, ShortText
 
 STATES = ("alive", "suspect", "dead", "left")
 """In order of increasing precedence within one incarnation."""
@@ -31,8 +29,6 @@ MAX_ROWS = 1024
 """Limit on the rows in one message and in the table."""
 MAX_BROADCASTS = 64
 """Limit on the rows in a PING."""
-MAX_TEXT = 64
-"""Limit on the characters of a name, zone or version."""
 MAX_ADDRESSES = 8
 """Limit on the addresses of one member."""
 MAX_DEAD_S = 10 * 365 * 24 * 3600
@@ -41,16 +37,13 @@ MAX_CAPACITY = 10_000.0
 """The limit of `[node] capacity`. A member that claimed more could own every shard."""
 READS_CUTS, ALLOWS_CUTS = 1, 2
 """A member allows cut leaves once it has given up the way back to 0.8, which could not read them."""
-ID = re.compile(r"[0-9A-Za-z._-]{1,128}")
 
 
 def _is_address(text: str) -> bool:
     return (match := ADDRESS.fullmatch(text)) is not None and 1 <= int(match[1]) <= 65535
 
 
-MemberId = Annotated[str, matches(ID, "an id")]
 _IdOrEmpty = Annotated[str, matches(re.compile(f"({ID.pattern})?"), "an id")]
-ShortText = Annotated[str, at_most(MAX_TEXT), PRINTABLE]
 _Address = Annotated[str, satisfies(_is_address, "HOST:PORT")]
 _DiskId = Annotated[str, matches(re.compile(r"[0-9A-Za-z_]{1,16}"), "a disk's id")]
 _Number = Annotated[int, between(0, MAX_INCARNATION)]
@@ -113,6 +106,11 @@ class Member(NamedTuple):
         return self.state in ("alive", "suspect")
 
     @property
+    def is_part_time(self) -> bool:
+        """Whether it has `[node] always_on = no`."""
+        return self.zone == PART_TIME_ZONE
+
+    @property
     def is_staying(self) -> bool:
         """Whether it is meant to hold blocks, even if it reports no capacity for now because its disk has failed."""
         return not self.drains and bool(self.capacity or self.fault)
@@ -139,13 +137,6 @@ class Member(NamedTuple):
         has_reported = self.fault or self.used_bytes or self.free_bytes or self.full_disks
         return bool(has_reported) and (self.fill.is_full or not self.has_space(0))
 
-    def to_wire(self) -> dict[str, Any]:
-        """Encode as a JSON object, omitting optional fields that have their defaults."""
-        row = self._asdict()
-        non_default = {field: row[field] for field in row if row[field] != Member._field_defaults.get(field)}
-        always = {"addresses": list(self.addresses), "state": self.state, "incarnation": self.incarnation}
-        return non_default | always | ({"full_disks": list(self.full_disks)} if self.full_disks else {})
-
 
 def default_zone(address: str) -> str:
     """Return the host of HOST:PORT, the default zone: nodes with the same host address share a machine.
@@ -153,16 +144,3 @@ def default_zone(address: str) -> str:
     The zone is sent in the node's row, so members of all versions use the same zones.
     """
     return address.rpartition(":")[0].strip("[]")[:MAX_TEXT]
-
-
-def gossip_to_wire(me: Member, rows: Iterable[Member]) -> dict[str, Any]:
-    """Build the body of a PING or MEMBERS request or response."""
-    return {"from": me.to_wire(), "rows": [row.to_wire() for row in rows]}
-
-
-def gossip_from_wire(value: object, max_rows: int = MAX_ROWS) -> tuple[Member, list[Member]]:
-    """Decode such a body into the sender's row and the other rows. Raises ProtocolError."""
-    rows = value.get("rows") if isinstance(value, dict) else None
-    if not isinstance(value, dict) or not isinstance(rows, list) or len(rows) > max_rows:
-        raise errors.ProtocolError(f"membership gossip must be a sender and a list of at most {max_rows} rows")
-    return decode(Member, value.get("from")), decode(list[Member], rows)

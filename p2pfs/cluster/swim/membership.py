@@ -20,19 +20,21 @@ The driver owns the sockets and the clock. `now` is seconds on a monotonic clock
 
 from __future__ import annotations
 
+import heapq
 import math
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from itertools import count
+from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.cluster.swim.broadcasts import Broadcasts
-from p2pfs.cluster.swim.member import ALLOWS_CUTS, MAX_INCARNATION, MAX_TEXT, READS_CUTS, STATES, Member
+from p2pfs.cluster.swim.member import ALLOWS_CUTS, MAX_INCARNATION, READS_CUTS, STATES, Member
 from p2pfs.cluster.swim.probe_order import ProbeOrder, RandomSource
 from p2pfs.cluster.swim.revocation import Revocations
 from p2pfs.cluster.swim.suspicion import LocalHealth
 from p2pfs.cluster.swim.table import KnownMember, MemberChange, MemberTable, SwimTiming
 from p2pfs.cluster.swim.unconfirmed_members import UnconfirmedMember, UnconfirmedMembers
 from p2pfs.formats.placement import Candidate
+from p2pfs.protocol.hello import MAX_TEXT
 
 __all__ = [
     "TICK_S",
@@ -49,6 +51,8 @@ SILENT_ROUNDS = 3
 """A member that we cannot reach stays alive if it reaches us at least once in this many probe rounds."""
 EAGER_PROBERS = 8
 """About this many members probe a suspect immediately when they hear of the suspicion."""
+LONG_PAUSE_S = 30.0
+"""A node that has not run for this long was probably taken for dead."""
 
 
 class Membership:
@@ -59,14 +63,21 @@ class Membership:
     """
 
     def __init__(
-        self, me: Member, timing: SwimTiming, rng: RandomSource, revoked: Revocations | None = None
+        self, me: Member, timing: SwimTiming, rng: RandomSource, revoked: Revocations | None = None,
+        since_boot_s: Callable[[], float] = float,
     ) -> None:
+        """`since_boot_s` is a clock that also runs while the machine is suspended."""
         self.me = me
         self.timing = timing
         self.revoked = Revocations() if revoked is None else revoked
         """Ids whose rows are ignored, whoever sends them."""
         self.refutations = 0
         """How often this node refuted a report that it was suspect, dead or had left."""
+        self.revivals = 0
+        """How often it has overruled a report that it was dead, or may have without hearing of it."""
+        self._since_boot_s, self._ran_at = since_boot_s, since_boot_s()
+        self._may_be_dead = False
+        """Whether it was reported dead, has paused or has lost a member in this incarnation."""
         self.id_conflicts = 0
         """How often a newer row had this node's id with other addresses, which indicates a duplicate identity."""
         self.stalls = 0
@@ -109,20 +120,28 @@ class Membership:
         """Return every row, this node first, for a full sync or for saving to disk."""
         return [self.me, *(self._table.with_dead_time(row, self._now) for row in self._table.in_state(*STATES))]
 
-    def placement_candidates(self, now: float, out_after_s: float) -> list[Candidate]:
+    def placement_candidates(self, now: float, out_after: Callable[[Member], float]) -> list[Candidate]:
         """Return the members that take part in placement.
 
-        This excludes those that left, are draining, have been dead for `out_after_s`, or are dead and known only from
-        gossip.
+        This excludes those that left, are draining, have been dead for `out_after` seconds, or are dead and known
+        only from gossip.
         """
         others = (
             one.member for one in self._table.known()
-            if one.member.state != "dead" or (one.is_proven and now - one.state_since < out_after_s)
+            if one.member.state != "dead" or (one.is_proven and now - one.state_since < out_after(one.member))
         )
         return [
             Candidate(row.id, row.capacity, row.zone)
             for row in (self.me, *others) if row.state != "left" and not row.drains
         ]
+
+    def last_loss(self, now: float, out_after: Callable[[Member], float]) -> float:
+        """Return when the placement last lost a member that had not handed over its blocks, or -inf."""
+        times = [
+            it.state_since + (out_after(it.member) if it.member.state == "dead" else 0) for it in self._table.known()
+            if it.member.state == "dead" or (it.member.state == "left" and not it.member.drains)
+        ]
+        return max((it for it in times if it <= now), default=-math.inf)
 
     def unconfirmed(self) -> list[UnconfirmedMember]:
         """Return the recently gossiped members that were not reached. They may exist and have data that we lack.
@@ -289,6 +308,7 @@ class Membership:
                 self._table.record_disk(row)
             return []
         self._schedule(change, source_id)
+        self._may_be_dead |= change.new == "dead"
         if self._table.is_proven(row.id):
             self._unconfirmed.drop(row.id)
         if source_id and self._table.is_proven(row.id):
@@ -318,10 +338,14 @@ class Membership:
             self.id_conflicts += row.incarnation > self.me.incarnation and row.addresses != self.me.addresses
         else:
             self.refutations += 1
+            self._may_be_dead |= row.state == "dead"
             self._health.degrade()
         self._bump_incarnation(row.incarnation)
 
     def _bump_incarnation(self, above: int, **fields: Any) -> None:
+        # Any new incarnation overrules a report of its death, which then never reaches this node.
+        self._note_pause()
+        self.revivals, self._may_be_dead = self.revivals + self._may_be_dead, False
         self.me = self.me._replace(incarnation=min(above + 1, MAX_INCARNATION), **fields)
         self._burst = self._max_transmits()
 
@@ -364,11 +388,17 @@ class Membership:
         changes = self._table.expire(now)
         for change in changes:
             self._broadcasts.replace(change.member)
+            self._may_be_dead |= change.new == "dead"
         return changes
+
+    def _note_pause(self) -> None:
+        before, self._ran_at = self._ran_at, self._since_boot_s()
+        self._may_be_dead |= self._ran_at - before > LONG_PAUSE_S and not self.is_alone
 
     def _advance(self, now: float) -> None:
         """Advance the clock and detect a local stall, during which missing responses say nothing about other members.
         """
+        self._note_pause()
         gap = now - self._now
         if math.isinf(gap):
             self._grace_start = now
@@ -429,3 +459,49 @@ class Membership:
             if row is not None and row.state != "left":
                 changes += self._apply(now, row._replace(state="left", dead_s=0), self.me.id)
         return changes
+
+
+# --- broadcasts ----------------------------------------------------------------------------------------
+# The queue of membership updates to gossip: SWIM's infection-style dissemination (section 4.1).
+#
+# Each row is piggybacked on a bounded number of messages, least sent first. The caller supplies the bound, a small
+# multiple of the logarithm of the cluster size.
+
+class _Broadcast(NamedTuple):
+    """A queued row. Items sort by transmit count, then newest first."""
+
+    transmits: int
+    age: int
+    row: Member
+
+
+class Broadcasts:
+    """Rows awaiting broadcast, with their transmit counts. A suspect has one row for each accuser."""
+
+    def __init__(self) -> None:
+        self._items: dict[str, dict[str, _Broadcast]] = {}
+        self._ages = count(0, -1)
+
+    def replace(self, row: Member) -> None:
+        """Queue a row, dropping any older ones for that member."""
+        self._items[row.id] = {row.accuser: _Broadcast(0, next(self._ages), row)}
+
+    def add(self, row: Member) -> None:
+        """Queue a suspect row from an additional accuser."""
+        self._items.setdefault(row.id, {})[row.accuser] = _Broadcast(0, next(self._ages), row)
+
+    def take(self, limit: int, max_transmits: int, is_reachable: bool, skip: str) -> list[Member]:
+        """Return the rows to send now. The send counts only if `is_reachable`; a row is dropped after `max_transmits`
+        sends.
+        """
+        waiting = (item for id, items in self._items.items() if id != skip for item in items.values())
+        chosen = heapq.nsmallest(limit, waiting, key=lambda item: item[:2])
+        for item in chosen if is_reachable else ():
+            items = self._items[item.row.id]
+            if item.transmits + 1 < max_transmits:
+                items[item.row.accuser] = item._replace(transmits=item.transmits + 1)
+            else:
+                del items[item.row.accuser]
+            if not items:
+                del self._items[item.row.id]
+        return [item.row for item in chosen]

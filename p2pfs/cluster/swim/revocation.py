@@ -10,9 +10,6 @@ from __future__ import annotations
 import heapq
 import re
 from collections.abc import Iterable
-from typing import Annotated, Any, NamedTuple
-
-from p2pfs.formats.json_records import at_most, decode, matches
 
 MAX_IDS = 4096
 MAX_BROADCASTS = 32
@@ -65,17 +62,3 @@ class Revocations:
             if self._transmits[id] >= max_transmits:
                 del self._transmits[id]
         return chosen
-
-
-class _Message(NamedTuple):
-    revoked: Annotated[tuple[Annotated[str, matches(ID, "an id")], ...], at_most(MAX_IDS)] = ()
-
-
-def to_wire(ids: list[str]) -> dict[str, Any]:
-    """Return the field to add to a membership message."""
-    return {"revoked": ids} if ids else {}
-
-
-def from_wire(message: dict[str, Any]) -> list[str]:
-    """Return the revoked ids in a membership message, if any. Raises ProtocolError."""
-    return list(decode(_Message, message).revoked)

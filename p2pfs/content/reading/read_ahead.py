@@ -19,11 +19,13 @@ class ReadAhead:
     """The window of one reader. It serves one read at a time.
 
     What was fetched for a client who turns out to be slow moves to the spool. So the window starts with one block,
-    unless the spool has memory for a run, and the client has asked for no more than that or has shown its pace.
+    unless the spool has memory for a run, and the client has asked for no more than that or has shown its pace. Or
+    unless the node has `[storage] disks`, where each short run would cost as many seeks as a whole one.
     """
 
     def __init__(
-        self, pool: BufferPool, spool: Spool | None = None, length: int | None = None, client_key: str | None = None
+        self, pool: BufferPool, spool: Spool | None = None, length: int | None = None, client_key: str | None = None,
+        has_disks: bool = False,
     ) -> None:
         """`length` is the number of bytes that the client has asked for. `client_key` is for `BufferPool.share_for`."""
         self.buffers = pool.share_for(client_key)
@@ -31,7 +33,7 @@ class ReadAhead:
         self.pending = 0
         """The blocks that are fetched or on their way, including the one that is being consumed."""
         self._spool = spool
-        self._is_short = length is not None and length <= MAX_RUN
+        self._starts_whole = has_disks or (length is not None and length <= MAX_RUN)
         self._run_blocks = min(RUN_BLOCKS, self.buffers.limit)
         """A run of default leaves takes at most half of the buffers, so that the next one is fetched meanwhile."""
         self._size = 1
@@ -41,7 +43,7 @@ class ReadAhead:
 
     def start(self) -> None:
         """Begin a read."""
-        now, size = time.monotonic(), RUN_BLOCKS if self._is_short else 1
+        now, size = time.monotonic(), RUN_BLOCKS if self._starts_whole else 1
         if self._is_stopped:
             size = max(1, min(RUN_BLOCKS, int(self._consumed * HORIZON_S / max(now - self._started, 0.001))))
         self._size = size if self._spool and self._spool.has_memory_for(MAX_RUN) else 1

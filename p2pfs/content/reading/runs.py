@@ -16,14 +16,14 @@ from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
 from p2pfs.cluster.peer_client import PeerClient
+from p2pfs.content.buffer_slots import Slots, read_local
 from p2pfs.content.fetch_block import Fetcher, FromParity
 from p2pfs.content.hedged_read import HEDGE_MIN_S, SLOW_FACTOR, Suspect
-from p2pfs.content.slots import Slots, read_local
 from p2pfs.disks.buffers import SMALL, BufferPool, Buffers, Check
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.dag import Span
-from p2pfs.formats.ipld.lanes import LANES
+from p2pfs.formats.ipld.multibuffer_hashes import LANES
 from p2pfs.formats.ipld.multihash import match_each
 from p2pfs.formats.stripes.stripe import Stripe
 from p2pfs.protocol.wire import MAX_BLOCK
@@ -61,29 +61,29 @@ class Run:
         self._outcomes: dict[int, int | errors.P2pfsError] = {}
         self._changed = green.Event()
 
-    def settle(self, index: int, outcome: int | errors.P2pfsError) -> None:
+    def finish(self, index: int, outcome: int | errors.P2pfsError) -> None:
         """Record the length of a verified block or its error, unless it has one already."""
         self._outcomes.setdefault(index, outcome)
         self._changed.set()
 
     def cancel(self, index: int) -> None:
-        """Settle a block that nothing will read any more."""
-        self.settle(index, errors.Interrupted("the read was cancelled"))
+        """Finish a block that nothing will read any more."""
+        self.finish(index, errors.Interrupted("the read was cancelled"))
 
     def await_any(self, indexes: Collection[int]) -> list[int]:
         """Wait until some of these blocks have their outcomes, and return those."""
-        while not (settled := [it for it in indexes if it in self._outcomes]):
+        while not (finished := [it for it in indexes if it in self._outcomes]):
             self._await_change()
-        return settled
+        return finished
 
     @property
-    def is_settled(self) -> bool:
+    def is_done(self) -> bool:
         """Whether every block has its outcome, so that nothing writes to the slots any more."""
         return len(self._outcomes) == len(self.cids)
 
-    def close_when_settled(self) -> None:
+    def close_when_done(self) -> None:
         """Wait for all blocks, and return the buffers."""
-        while not self.is_settled:
+        while not self.is_done:
             self._await_change()
         self.slots.close()
 
@@ -140,7 +140,7 @@ class RunReader:
         self._gathering += (Slot(run, it) for it in range(len(run.cids)))
 
     def read(self, slots: Sequence[Slot], consume: Callable[[], object] = bool) -> None:
-        """Settle these blocks, also if it is killed. It raises only the errors of `consume`.
+        """Give these blocks their outcomes, also if it is killed. It raises only the errors of `consume`.
 
         That is called once the quick read has ended, and runs while the blocks that it missed are being read.
         """
@@ -149,7 +149,7 @@ class RunReader:
             with contextlib.suppress(errors.P2pfsError):
                 lengths = quick.read(slots)
             for (run, position), length in lengths.items():
-                run.settle(position, length)
+                run.finish(position, length)
                 count_read(start)
             missed = [it for it in slots if it not in lengths]
             retries = [functools.partial(self._read_missed, it, quick.sources.get(it), start) for it in missed]
@@ -160,10 +160,10 @@ class RunReader:
 
     def _read_missed(self, slot: Slot, suspect: Suspect | FromParity | None, start: float) -> None:
         try:
-            slot.run.settle(slot.position, self._fetch(slot, suspect))
+            slot.run.finish(slot.position, self._fetch(slot, suspect))
             count_read(start)
         except errors.P2pfsError as error:
-            slot.run.settle(slot.position, error)
+            slot.run.finish(slot.position, error)
         finally:  # a consumer waits for it
             slot.run.cancel(slot.position)
 
@@ -240,7 +240,8 @@ class _QuickRead:
             limit_s = max(HEDGE_MIN_S, (SLOW_FACTOR + len(own) - 1) * peer.mean_transfer_s)
             try:
                 with green.deadline(limit_s, "a run"):
-                    self._note(own, peer.get_run([(it.cid, it.view) for it in own]))
+                    contents = peer.get_blocks("run", [it.cid for it in own], [it.view for it in own])
+                self._note(own, list(map(len, contents)))
                 self.sources |= {it: Suspect(peer, is_late=False) for it in own if it in self._lengths}
             except errors.P2pfsError as error:
                 if isinstance(error, errors.DeadlinePassed):  # a guess, so that a slow owner gets more time

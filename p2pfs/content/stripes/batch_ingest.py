@@ -80,7 +80,7 @@ class CutBatch(CodedIngest):
     def add_contents(self, contents: Sequence[memoryview]) -> None:
         """Store fewer than MAX_WITH_CUTS contents that are large enough to be cut."""
         assert len(contents) < MAX_WITH_CUTS
-        hashed = self.hash_leaves(leaves := [LeafData(it, None) for it in contents])
+        hashed = self.hash_and_store_leaves(leaves := [LeafData(it, None) for it in contents])
         self._contents = [CID(RAW, it.block) for it in hashed]
         self.replicate_leaves(leaves, hashed)
 

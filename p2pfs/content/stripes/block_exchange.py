@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import functools
 import itertools
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple, TypeVar
@@ -11,6 +12,7 @@ from typing import NamedTuple, TypeVar
 from p2pfs import errors, green, metrics
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.own_disks import current_members
+from p2pfs.cluster.peer_client import Outgoing
 from p2pfs.cluster.swim.member import Member
 from p2pfs.content.have_queries import limits_for
 from p2pfs.content.stripes.local_stripes import LocalStripes
@@ -21,7 +23,7 @@ from p2pfs.disks.set.stripe_disks import Placed, StripeBlock
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import Multihash, matches
 from p2pfs.formats.stripes.stripe import Stripe
-from p2pfs.protocol import stripe_messages
+from p2pfs.protocol import block_verbs
 
 T = TypeVar("T")
 LOCATE_TIMEOUT_S = 60.0
@@ -42,7 +44,7 @@ class Located(NamedTuple):
 
 
 class StripeExchange:
-    """Sends STOW, LOCATE, GET and TAKES. Only `get_run` returns unverified blocks."""
+    """Sends LOCATE, PUTBLOCKS and GETBLOCKS. Only `get_run` returns unverified blocks."""
 
     def __init__(self, here: LocalStripes, cluster: Cluster) -> None:
         self.here = here
@@ -79,13 +81,13 @@ class StripeExchange:
         reachable = {id for id, host in topology.hosts.items() if host.is_reachable}
         located = self.ask([pair for pair in pairs if pair[0] in reachable], mode, timeout_s)
         found = {(it.member, block) for block, copies in located.copies.items() for it in copies}
-        is_regular = topology.is_regular
+        has_room_on_all_disks = topology.has_room_on_all_disks
 
         def is_in_place(stripe: Stripe) -> bool:
             if not members[stripe] or not found.issuperset(zip(members[stripe], stripe.blocks, strict=True)):
                 return False
             # A block that shares a disk because another is full belongs on a substitute, which may have it already.
-            return is_regular or not assess(topology, stripe, located.of(stripe)).absent
+            return has_room_on_all_disks or not assess(topology, stripe, located.of(stripe)).absent
 
         rest = {
             (id, block) for stripe in itertools.filterfalse(is_in_place, members)
@@ -102,7 +104,7 @@ class StripeExchange:
         for id, block in pairs:
             queries[id].append(block)
         located = Located(collections.defaultdict(set), set(queries))
-        size, timeout_s = limits_for(mode, queries.values(), stripe_messages.MAX_LOCATED, timeout_s)
+        size, timeout_s = limits_for(mode, queries.values(), block_verbs.MAX_LOCATED, timeout_s)
 
         def ask_member(id: str) -> None:
             for first in range(0, len(queries[id]), size):
@@ -126,20 +128,21 @@ class StripeExchange:
         if id == self.cluster.id:
             return local.read(block, view)
         peer = self.cluster.peer(id)
-        for verify in (False, True):  # the second request makes the peer quarantine a corrupt copy
-            length = self._limited(id, is_patient, lambda: peer.get_block(cid, view, verify))  # noqa: B023  called now
-            with view[:length] as data:
+        for mode in ("search", "verify"):  # the second request makes the peer quarantine a corrupt copy
+            (data,) = self._limited(id, is_patient, functools.partial(peer.get_blocks, mode, [cid], [view]))
+            with data:
                 if local.run(matches, block, data):
-                    return length
+                    return len(data)
         metrics.BLOCKS_CORRUPT.inc()
         peer.penalize(f"sent wrong bytes for {cid}")
         raise errors.Corrupt(f"{peer.member.name} sent bytes that are not {cid}")
 
     def get_run(self, id: str, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
-        """See `PeerClient.get_run`. Raises P2pfsError, also if the member is avoided or not quick."""
+        """See `StripeSource.read_from`. Raises P2pfsError, also if the member is avoided or not quick."""
         if (peer := self.cluster.peer(id)).is_avoided:
             raise errors.NotFound(f"the blocks of {peer.member.name} are better read from their stripes")
-        return self._limited(id, False, lambda: peer.get_run(slots), len(slots))
+        cids, views = [cid for cid, _ in slots], [view for _, view in slots]
+        return list(map(len, self._limited(id, False, lambda: peer.get_blocks("run", cids, views), len(slots))))
 
     def put(self, id: str, block: StripeBlock, is_patient: bool) -> Placed:
         """Store a verified block on a member. Raises P2pfsError."""
@@ -149,11 +152,11 @@ class StripeExchange:
         return outcome
 
     def put_many(self, id: str, blocks: Sequence[StripeBlock], is_patient: bool) -> list[Placed | errors.P2pfsError]:
-        """Like `put`, for as many blocks as a STOW can name and hold. Returns each one's result or error."""
-        def send() -> list[tuple[str, int | None] | errors.P2pfsError]:
-            peer = self.cluster.peer(id)
-            named = [(CID(RAW, it.block), it.data, [CID(RAW, other) for other in it.earlier]) for it in blocks]
-            return peer.place_run(named)
+        """Like `put`, for as many blocks as a run can hold. Returns each one's result or error."""
+        def send() -> list[block_verbs.PutOutcome]:
+            return self.cluster.peer(id).put_blocks([
+                Outgoing(CID(RAW, it.block), it.data, [CID(RAW, other) for other in it.earlier]) for it in blocks
+            ])
 
         try:
             if id == self.cluster.id:

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Mapping, Sequence
 
 from p2pfs import errors
-from p2pfs.base.spare_memory import Spares
+from p2pfs.base.buffer_reuse import Spares
 from p2pfs.content.stripes.isal import fastest_multiply_add
 from p2pfs.disks.blocks.direct_io import new_buffer
 from p2pfs.formats.ipld.cid import CID, RAW

@@ -12,15 +12,22 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Unpack
 
 from p2pfs import errors, green
+from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.content.ingest import Ingest, IngestArguments
 from p2pfs.content.replicate import Replicas
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.stripes.leaf_planner import LeafPlanner, Plan
 from p2pfs.content.stripes.open_stripe import OpenStripe, Reserved, write_batch, write_pieces
 from p2pfs.content.stripes.reuse import StripeReuse
-from p2pfs.content.stripes.rules.placement import Topology
-from p2pfs.content.stripes.rules.survival import Location, Locations, survival_of, weakest
-from p2pfs.content.stripes.stripe_judge import StripeJudge
+from p2pfs.content.stripes.rules.placement import Topology, place_shards
+from p2pfs.content.stripes.rules.survival import (
+    Location,
+    Locations,
+    policy_survival,
+    survival_of,
+    weakest,
+    writable_survival,
+)
 from p2pfs.disks.blocks.direct_io import new_buffer
 from p2pfs.disks.blocks.io_jobs import IngestedLeaf, LeafData, hash_leaves
 from p2pfs.disks.buffers import CHECK_S, SMALL
@@ -28,8 +35,10 @@ from p2pfs.disks.local_store import Block as Leaf
 from p2pfs.formats.ipld.balanced import Block
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import Multihash
+from p2pfs.formats.placement import PART_TIME_ZONE
 from p2pfs.formats.redundancy import Coding, Redundancy
 from p2pfs.formats.stripes import pieces, stripe_map
+from p2pfs.formats.stripes.status_records import Survival
 from p2pfs.formats.stripes.stripe import Stripe
 from p2pfs.net.pacing.spool import Spool
 
@@ -98,8 +107,8 @@ class CodedIngest(Ingest):
 
     # --- leaves --------------------------------------------------------------------------------------
 
-    def hash_leaves(self, leaves: Sequence[LeafData]) -> list[IngestedLeaf]:
-        """See `Ingest.hash_leaves`. None is stored yet, because its member depends on its stripe."""
+    def hash_and_store_leaves(self, leaves: Sequence[LeafData]) -> list[IngestedLeaf]:
+        """See `Ingest.hash_and_store_leaves`. None is stored yet, because its member depends on its stripe."""
         return self.local.run(hash_leaves, leaves, self.profile.hash_code)
 
     def replicate_leaves(self, leaves: Sequence[LeafData], hashed: Sequence[IngestedLeaf]) -> None:
@@ -203,7 +212,8 @@ class CodedIngest(Ingest):
         self._held.unpark(self._open)
         self._last_leaf_at = time.monotonic()
         plan = self._planner.add(leaves)
-        if not self._stripes.may_hold and self._can_cut_held:
+        is_last = self.has_all_leaves and len(self._group) == 1  # then the pieces share the syncs of these leaves
+        if (is_last or not self._stripes.may_hold) and self._can_cut_held:
             self._planner.cut_held(plan)
         self._carry_out(plan)
 
@@ -260,11 +270,12 @@ class CodedIngest(Ingest):
         super().replicate(CID(RAW, leaf), data, self._put_on_disks(leaf, data))
 
     @property
-    def _disk_copies(self) -> int:
+    def disk_copies(self) -> int:
+        """See `Ingest.disk_copies`."""
         return self._replicator.disk_copies(self._policy.replicas)
 
     def _put_on_disks(self, block: Multihash, data: memoryview) -> IngestedLeaf | None:
-        return self._stripes.here.put_replicas(block, data, self._disk_copies) if self._disk_copies else None
+        return self._stripes.here.put_replicas(block, data, self.disk_copies) if self.disk_copies else None
 
     def _write(self, leaves: Sequence[Reserved], short: Sequence[OpenStripe] = ()) -> None:
         write_batch(self._exchange, self.profile.hash_code, leaves, short)
@@ -345,7 +356,7 @@ class CodedIngest(Ingest):
         """Send them with the branch that waits, and without asking first whether the members have them."""
         held, self._branch = [(it.cid, memoryview(it.data)) for it in self._branch], []
         outcomes = self._replicator.put_small(
-            held + blocks, self._renewal.replicas, self.quorum, self._record_write, copies=self._disk_copies
+            held + blocks, self._renewal.replicas, self.quorum, self._record_write, copies=self.disk_copies
         )
         self.blocks += len(held)
         self._record_outcomes(held, outcomes[: len(held)])
@@ -388,7 +399,8 @@ class CodedIngest(Ingest):
     def _finish_map(self) -> None:
         root = self._write_map()
         self._send_branch()
-        if self._renewal.is_long or self._exchange.topology() != self._first_topology:
+        has_changed = self._renewal.have_members_changed or self._exchange.topology() != self._first_topology
+        if self._renewal.is_long or has_changed:
             self._replicate_weak_stripes(root)
         self.coding = Coding(self._policy, root, self.is_pending)
 
@@ -441,3 +453,84 @@ class CodedIngest(Ingest):
         super().close()
         self._held.close()
         self._planner.seal_all()
+
+
+# --- durability ----------------------------------------------------------------------------------------
+
+MAX_SURVIVALS = 256
+STALE_S = 5.0
+"""After a disk turned out to be full, no stripe is opened for this long, unless the view of the members changes."""
+
+
+class StripeJudge:
+    """Decides whether a store may write stripes, and whether a stripe is durable enough to be acknowledged.
+
+    A stripe is *durable* if it survives the loss of `write_quorum` - 1 disks, but at most M, and of as many nodes if
+    the cluster's layout can. That is judged by the disks that took its blocks, not by the plan, since members fail
+    during a write. If a 4+2 stripe loses both parity blocks that way, it survives nothing, and its leaves get replicas.
+    So do those of a stripe that cannot be read without the part-time members.
+
+    The verdicts are kept while the topology stays the same.
+    """
+
+    def __init__(self, cluster: Cluster, policy: Redundancy, write_quorum: int) -> None:
+        self._cluster = cluster
+        self._policy = policy
+        self._losses = min(policy.parity, write_quorum - 1)
+        self._topology: Topology | None = None
+        self._required = Survival(0, 0, 0)
+        self._is_writable = False
+        self._survivals: dict[tuple[frozenset[Location], ...], Survival] = {}
+        """The failures that a stripe survives, by its locations. Small clusters have few of these."""
+        self._stale: tuple[Topology | None, float] = None, 0.0
+        """A view of the members that lacks a full disk, and until when it is distrusted."""
+
+    def may_open(self, topology: Topology) -> bool:
+        """Return whether a new stripe would be durable, and have a disk for each block."""
+        stale_topology, stale_until = self._stale
+        is_stale = time.monotonic() < stale_until and topology == stale_topology
+        self._update(topology)
+        return self._is_writable and not is_stale
+
+    def distrust(self, topology: Topology) -> None:
+        """Note that a stripe had no room, although this view of the members promised it.
+
+        A full disk becomes known by gossip. Until then, each further stripe would be written and given up too.
+        """
+        self._stale = topology, time.monotonic() + STALE_S
+
+    def survival_if_durable(self, topology: Topology, stripe: Stripe, locations: Locations) -> Survival | None:
+        """Return what a stripe survives, or None if that is less than a write must."""
+        self._update(topology)
+        if _needs_part_time(topology, stripe.policy, ([it.member for it in copies] for copies in locations)):
+            return None
+        key = tuple(map(frozenset, locations))
+        if (survival := self._survivals.get(key)) is None:
+            survival = survival_of(topology, stripe.policy, locations)
+            if len(self._survivals) < MAX_SURVIVALS:
+                self._survivals[key] = survival
+        return survival if survival.covers(self._required) else None
+
+    def _update(self, topology: Topology) -> None:
+        if topology == self._topology:
+            return
+        self._topology = topology
+        self._survivals.clear()
+        required = weakest([policy_survival(topology, self._policy), Survival(self._losses, self._losses, 0)])
+        # A member that is down lowers no promise, although the placement may already exclude it. 4+2 survives a node
+        # on three members. With one of them dead, a stripe on the other two is not durable, and replicas are written.
+        nodes = self._losses if self._cluster.down_members() else required.nodes
+        self._required = required._replace(disks=self._losses, nodes=nodes)
+        possible = writable_survival(topology, self._policy)
+        self._is_writable = possible.covers(self._required._replace(disks=self._policy.parity))
+        policy = self._policy
+        plan = place_shards(topology.for_new_blocks(), policy.parity, range(policy.width), lambda it: it.is_usable)
+        self._is_writable &= not _needs_part_time(topology, policy, ([id] for id in plan))
+
+
+def _needs_part_time(topology: Topology, policy: Redundancy, holders: Iterable[Sequence[str]]) -> bool:
+    """Return whether the always-on members could not read a stripe alone, given the holders of each block."""
+    always_on = {it.id for it in topology.hosts.values() if it.zone != PART_TIME_ZONE}
+    if len(always_on) in (0, len(topology.hosts)):
+        return False
+    return sum(map(always_on.isdisjoint, holders)) > policy.parity

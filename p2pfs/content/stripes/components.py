@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.catalog.pins import Pin
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.swim.member import ALLOWS_CUTS
 from p2pfs.content.fetch_block import Fetcher
@@ -39,12 +40,12 @@ class StripeStore:
 
     def __init__(
         self, local: LocalStore, disks: DiskSet, cluster: Cluster, fetcher: Fetcher, data_dir: Path,
-        on_upgrade: Callable[[], None],
+        on_upgrade: Callable[[], None], find_pins: Callable[[CID], list[Pin]],
     ) -> None:
         self.fetcher = fetcher
         self.here = LocalStripes(local, disks, data_dir, on_upgrade)
         self.exchange = StripeExchange(self.here, cluster)
-        self.loader = MapLoader(self.here, fetcher)
+        self.loader = MapLoader(self.here, fetcher, find_pins)
         self.reader = fetcher.stripes = StripeReader(self.exchange, self.loader)
         self.open_stripes: set[OpenStripe] = set()
         """Those whose parity is in memory."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence, Set
 from itertools import islice
 
 from p2pfs import errors
@@ -50,15 +50,20 @@ def locate_roots(
         yield located
 
 
-def find_blocks(stripes: StripeStore, cids: Sequence[CID], mode: str = "renew") -> tuple[list[set[str]], list[CID]]:
-    """Return the holders of each block, and those that can be neither read nor rebuilt. `renew` renews their leases."""
-    holder_sets, _ = stripes.fetcher.holders(list(cids), mode)
+def find_blocks(
+    stripes: StripeStore, cids: Sequence[CID], mode: str = "renew", among: Set[str] | None = None
+) -> tuple[list[set[str]], list[CID]]:
+    """Return the holders of each block, and those that can be neither read nor rebuilt. `renew` renews their leases.
+
+    Of the other members, only those `among` these are asked.
+    """
+    holder_sets, _ = stripes.fetcher.holders(list(cids), mode, among)
     absent = [cid for cid, holders in zip(cids, holder_sets, strict=True) if not holders]
     if not absent:
         return holder_sets, absent
     reader, blocks = stripes.reader, [it.multihash for it in absent]
-    rebuildable = reader.rebuildable(blocks, mode)
+    rebuildable = reader.rebuildable(blocks, mode, among)
     if unknown := [it for it in blocks if it not in rebuildable]:
         stripes.loader.await_index()
-        rebuildable |= reader.rebuildable(unknown, mode)
+        rebuildable |= reader.rebuildable(unknown, mode, among)
     return holder_sets, [cid for cid in absent if cid.multihash not in rebuildable]

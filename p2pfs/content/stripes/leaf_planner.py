@@ -14,8 +14,8 @@ from p2pfs import green
 from p2pfs.content.replicate import OnWrite
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.stripes.open_stripe import OpenStripe, Reserved
-from p2pfs.content.stripes.rules.allowance import Allowance
 from p2pfs.content.stripes.rules.placement import Topology
+from p2pfs.content.stripes.rules.waste_limit import Allowance
 from p2pfs.disks.local_store import Block
 from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.redundancy import Redundancy

@@ -39,7 +39,7 @@ MAPS_PER_JOB = 8
 class MapLoader:
     """Loads map blocks into the index."""
 
-    def __init__(self, here: LocalStripes, fetcher: Fetcher) -> None:
+    def __init__(self, here: LocalStripes, fetcher: Fetcher, find_pins: Callable[[CID], list[Pin]]) -> None:
         self._here = here
         self._fetcher = fetcher
         self._unsynced = set(range(SHARDS))
@@ -53,7 +53,7 @@ class MapLoader:
         self.has_seen_parity = here.has_parity
         self.seen_replicas: set[int] = set()
         """The numbers of replicas that content with parity has asked for since the start."""
-        self.reads = ReadMaps(lambda: not self.is_loaded or bool(self._expected))
+        self.reads = ReadMaps(lambda: not self.is_loaded or bool(self._expected), find_pins)
         # Each of these is emptied by the worker that acts on it.
         self.changed_replicas = DirtyBlocks()
         """They may belong on other disks now."""
@@ -228,8 +228,8 @@ Value = TypeVar("Value")
 class ReadMaps:
     """It notes nothing while the index is complete."""
 
-    def __init__(self, is_needed: Callable[[], bool]) -> None:
-        self.find_pins: Callable[[CID], list[Pin]] = lambda root: []
+    def __init__(self, is_needed: Callable[[], bool], find_pins: Callable[[CID], list[Pin]]) -> None:
+        self._find_pins = find_pins
         self._is_needed = is_needed
         self._codings: collections.OrderedDict[str, object] = collections.OrderedDict()
         """By root, from the rows that were handed out."""
@@ -268,7 +268,7 @@ class ReadMaps:
             cid, is_map = self._wanted.popitem()
             if is_map:
                 return cid
-            codings = [pin.coding for pin in self.find_pins(cid)]
+            codings = [pin.coding for pin in self._find_pins(cid)]
             with contextlib.suppress(errors.ProtocolError):
                 codings.append(Coding.parse(self._codings.get(str(cid))))
             self.note_maps(it.map for it in codings if it and it.map)

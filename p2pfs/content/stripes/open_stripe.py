@@ -1,18 +1,18 @@
 """Writes one stripe. Each leaf is sent at once and added to the parity, so that only the parity stays in memory.
 
 So a leaf has a single copy until its stripe is written, and the store must not be acknowledged before that.
-`stripe_judge.py` then says whether the stripe is durable.
+`coded_ingest.StripeJudge` then says whether the stripe is durable.
 """
 
 from __future__ import annotations
 
 import collections
 import functools
-import itertools
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors, green
+from p2pfs.cluster.former_block_verbs import MAX_NAMED
 from p2pfs.content.replicate import OnWrite
 from p2pfs.content.stripes import codec
 from p2pfs.content.stripes.block_exchange import StripeExchange
@@ -25,7 +25,7 @@ from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import Multihash, multihashes, shard_of
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.formats.stripes.stripe import Stripe
-from p2pfs.protocol.stripe_messages import MAX_NAMED, MAX_PLACED
+from p2pfs.protocol.block_verbs import MAX_RUN_BLOCKS
 from p2pfs.protocol.wire import MAX_RUN
 
 
@@ -155,8 +155,9 @@ class OpenStripe:
 
     def for_member(self, reserved: Reserved) -> StripeBlock:
         """Return a block with the earlier ones of this stripe that its member has."""
-        id, earlier = self.members[reserved.block], itertools.islice(self.members.items(), reserved.position)
-        return StripeBlock(reserved.block, reserved.data, [block for block, member in earlier if member == id])
+        own = [block for block, member in self.members.items() if member == self.members[reserved.block]]
+        earlier = own[: own.index(reserved.block)]
+        return StripeBlock(reserved.block, reserved.data, earlier, self._has_all_blocks and own[-1] == reserved.block)
 
     def _error(self, leaf: Multihash) -> errors.P2pfsError:
         reasons = "; ".join(f"{self._exchange.cluster.name_of(id)}: {error}" for id, error in self._failures.items())
@@ -208,7 +209,8 @@ def _requests(exchange: StripeExchange, blocks: Sequence[Reserved]) -> list[list
     """Group the blocks by member, as far as a request can hold them."""
     def fits(request: list[Reserved]) -> bool:
         named = sum(1 + len(it.stripe.for_member(it).earlier) for it in request)
-        return len(request) <= MAX_PLACED and named <= MAX_NAMED and sum(len(it.data) for it in request) <= MAX_RUN
+        size = sum(len(it.data) for it in request)
+        return len(request) <= MAX_RUN_BLOCKS and named <= MAX_NAMED and size <= MAX_RUN
 
     by_member: dict[str, list[Reserved]] = collections.defaultdict(list)
     for it in blocks:

@@ -8,11 +8,11 @@ import functools
 import itertools
 import logging
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
 
 from p2pfs import errors, green
+from p2pfs.content.buffer_slots import lay_out
 from p2pfs.content.fetch_block import FromParity, Holder
-from p2pfs.content.slots import lay_out
 from p2pfs.content.stripes import codec
 from p2pfs.content.stripes.block_exchange import StripeExchange
 from p2pfs.content.stripes.local_stripes import LocalStripes
@@ -26,7 +26,7 @@ from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import Multihash, match_each, matches
 from p2pfs.formats.stripes.pieces import header_bytes
 from p2pfs.formats.stripes.stripe import Stripe
-from p2pfs.protocol.stripe_messages import MAX_PLACED
+from p2pfs.protocol.block_verbs import MAX_RUN_BLOCKS
 
 log = logging.getLogger(__name__)
 
@@ -73,11 +73,14 @@ class StripeReader:
         if not self._loader.is_loaded and not self.stripes_of(block):
             raise errors.Unready("a block may be in a stripe, and the stripes are still being indexed; try again")
 
-    def rebuildable(self, blocks: Sequence[Multihash], mode: str = "check") -> set[Multihash]:
-        """Return those of the blocks that have a known stripe with enough blocks. `mode` is that of LOCATE."""
+    def rebuildable(
+        self, blocks: Sequence[Multihash], mode: str = "check", among: Set[str] | None = None
+    ) -> set[Multihash]:
+        """Return the blocks of which a known stripe has enough blocks `among` the members. `mode` is that of LOCATE."""
         if not (stripes := {it for row in self._exchange.here.stripes_of(blocks) for it in row}):
             return set()
         topology = self._exchange.topology()
+        topology = topology if among is None else topology.without(topology.hosts.keys() - among)
         located = self._exchange.locate(topology, stripes, mode)
         readable = (it for it in stripes if survival_of(topology, it.policy, located.of(it)).disks >= 0)
         return {leaf for stripe in self.genuine(readable) for leaf in stripe.leaves}.intersection(blocks)
@@ -88,9 +91,9 @@ class StripeReader:
         Unless a live record or this node says that it does, the leaf is read and cut again.
         """
         here, stripes = self._exchange.here, list(stripes)
-        doubted = {it for it in stripes if it.cut and it not in here.proven_cuts.get(it.cut)}
-        doubted -= here.live_among(doubted)
-        return (it for it in stripes if it not in doubted or self._prove(it))
+        unproven = {it for it in stripes if it.cut and it not in here.proven_cuts.get(it.cut)}
+        unproven -= here.live_among(unproven)
+        return (it for it in stripes if it not in unproven or self._prove(it))
 
     def _prove(self, stripe: Stripe) -> bool:
         here, view = self._exchange.here, new_buffer()
@@ -317,7 +320,7 @@ def read_remote(exchange: StripeExchange, leaves: Collection[JoinedLeaf]) -> Non
     def read(id: str, pieces: list[tuple[JoinedLeaf, int]]) -> None:
         with contextlib.suppress(errors.P2pfsError), exchange.here.buffers.borrowed() as buffer:
             while pieces:
-                sizes = [leaf.stripe.data_sizes[position] for leaf, position in pieces[:MAX_PLACED]]
+                sizes = [leaf.stripe.data_sizes[position] for leaf, position in pieces[:MAX_RUN_BLOCKS]]
                 slots = [
                     (CID(RAW, leaf.stripe.blocks[position]), buffer[start : start + size])
                     for (leaf, position), size, (_, start) in zip(pieces, sizes, lay_out(sizes, 1), strict=False)

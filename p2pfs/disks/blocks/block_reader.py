@@ -16,7 +16,7 @@ from p2pfs.disks.blocks.quarantine import Quarantine
 from p2pfs.disks.blocks.reflink import can_reflink, reflink_range
 from p2pfs.disks.blocks.store_interface import check_buffer
 from p2pfs.disks.datadir import RESOURCE_ERRNOS, disk_error
-from p2pfs.disks.device_reads import BadSectors, ReadFailed
+from p2pfs.disks.device_reads import BadSectors, ReadFailed, RecentReads
 from p2pfs.formats.ipld.multihash import Multihash, matches
 from p2pfs.protocol.wire import MAX_BLOCK
 
@@ -31,7 +31,7 @@ class BlockReader:
         self._path = listing.path
         self._quarantine = quarantine
         self._is_direct = is_direct
-        self._recent_reads = direct_io.RecentReads()
+        self._recent_reads = RecentReads()
         self._bad_sectors = BadSectors()
 
     def read(self, block: Multihash, into: memoryview, from_device: bool = False) -> int:

@@ -1,7 +1,6 @@
 """Writes the new blocks of one disk, to packs or files, and renews those that it already has.
 
-A file is durable after four steps: write, fsync of the file, rename, fsync of the directory. A disk that holds only
-blocks uses `group_commit` instead.
+A file is durable after four steps: write, fsync of the file, rename, fsync of the directory.
 """
 
 from __future__ import annotations
@@ -13,6 +12,7 @@ import logging
 import os
 import stat
 from collections.abc import Iterator, Sequence
+from typing import Protocol
 
 from p2pfs import errors, metrics
 from p2pfs.disks import layout
@@ -21,8 +21,6 @@ from p2pfs.disks.blocks import blockfile, direct_io
 from p2pfs.disks.blocks.block_locks import BlockLocks
 from p2pfs.disks.blocks.block_reader import BlockReader
 from p2pfs.disks.blocks.blockfile import NOT_FOUND_ERRORS, NewFile, ShardFolders
-from p2pfs.disks.blocks.group_commit import GroupCommit
-from p2pfs.disks.blocks.leases import Leases
 from p2pfs.disks.blocks.listing import Listing
 from p2pfs.disks.blocks.mount_check import MountCheck
 from p2pfs.disks.blocks.quarantine import Quarantine
@@ -30,10 +28,12 @@ from p2pfs.disks.blocks.reflink import Clone, Reflinks
 from p2pfs.disks.blocks.space_accounting import Space
 from p2pfs.disks.blocks.store_interface import PutResult, invalid_puts
 from p2pfs.disks.datadir import LIMIT_ADVICE, disk_errors
+from p2pfs.disks.index.block_index import BlockIndex
 from p2pfs.disks.index.pack_index import PackIndex
-from p2pfs.disks.index.places import MAX_PACKED_BYTES
+from p2pfs.disks.index.pack_locations import MAX_SMALL_BYTES
 from p2pfs.disks.packs.appender import NewRecord
 from p2pfs.disks.packs.pack_store import PackStore
+from p2pfs.disks.packs.records import Check
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 
 log = logging.getLogger(__name__)
@@ -57,8 +57,6 @@ class BlockWriter:
         self._quarantine, self._mount_check, self._is_direct = quarantine, mount_check, is_direct
         self._temp_ids = itertools.count()
         self._reflinks = Reflinks()
-        self.group_commit: GroupCommit | None = None
-        self.is_packing = False
 
     def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
         """See `BlockStore.clone_range`."""
@@ -99,10 +97,13 @@ class BlockWriter:
         """Write those blocks that are not stored yet. The caller must hold the locks of all of them."""
         outcomes: dict[Multihash, PutResult] = dict.fromkeys(blocks)
         absent: dict[Multihash, memoryview] = {}
-        if self.is_packing:
+        if self._packs.takes(0):
             self._index.prefetch(blocks)
         try:
-            packed = self._packs.renew_intact(blocks)
+            # To read a large block back would cost more than to write it again.
+            large = {block for block, data in blocks.items() if len(data) > MAX_SMALL_BYTES}
+            packed = self._packs.renew_intact([it for it in blocks if it not in large])
+            packed |= self._packs.renew_intact(large, Check.HEADER) if large else set()
         except errors.P2pfsError as error:
             return dict.fromkeys(blocks, error)
         for block, data in blocks.items():
@@ -117,9 +118,9 @@ class BlockWriter:
             del absent[block]
             outcomes[block] = refusal
         try:
-            if small := {block: data for block, data in absent.items() if self._is_for_pack(len(data))}:
-                outcomes |= dict.fromkeys(small, self._write_records(small, mtime_ns or stamp_ns()))
-                absent = {block: data for block, data in absent.items() if block not in small}
+            if records := {block: data for block, data in absent.items() if self._packs.takes(len(data))}:
+                outcomes |= dict.fromkeys(records, self._write_records(records, mtime_ns or stamp_ns()))
+                absent = {block: data for block, data in absent.items() if block not in records}
             for block, file in self._write_files(absent, clone, mtime_ns).items():
                 del absent[block]
                 outcomes[block] = self._finish_write(block, file)
@@ -127,9 +128,6 @@ class BlockWriter:
         finally:
             for data in absent.values():
                 self._space.release(len(data))
-
-    def _is_for_pack(self, size: int) -> bool:
-        return self.is_packing and size <= MAX_PACKED_BYTES
 
     def _write_records(self, blocks: dict[Multihash, memoryview], token: int) -> int | errors.NoSpace:
         try:
@@ -145,20 +143,14 @@ class BlockWriter:
     def _write_files(
         self, blocks: dict[Multihash, memoryview], clone: Clone | None, mtime_ns: int | None
     ) -> dict[Multihash, NewFile]:
-        commit = self.group_commit if clone is None else None
         files = {
-            block: NewFile(self._path(block), self._temp_path(block, commit), data, clone, self._is_direct, mtime_ns)
+            block: NewFile(self._path(block), self._temp_path(block), data, clone, self._is_direct, mtime_ns)
             for block, data in blocks.items()
         }
-        if commit is None:
-            blockfile.write_files(list(files.values()), self._shards)
-        else:
-            blockfile.write_in_group(list(files.values()), self._shards, commit)
+        blockfile.write_files(list(files.values()), self._shards)
         return files
 
-    def _temp_path(self, block: Multihash, commit: GroupCommit | None) -> str:
-        if commit is not None:
-            return f"{commit.folder}/{layout.block_name(block)}"
+    def _temp_path(self, block: Multihash) -> str:
         return f"{self._temp}/{shard_of(block) >> 8:x}/{next(self._temp_ids)}"
 
     def _reserve(self, blocks: dict[Multihash, memoryview]) -> dict[Multihash, errors.NoSpace]:
@@ -170,12 +162,22 @@ class BlockWriter:
         refusals: dict[Multihash, errors.NoSpace] = {}
         for block, data in blocks.items():
             try:
-                self._space.reserve(len(data))
+                self._reserve_one(len(data))
             except OSError as error:
                 refusals[block] = self._write_error(self._path(block), error)
             except errors.NoSpace as error:
                 refusals[block] = error
         return refusals
+
+    def _reserve_one(self, size: int) -> None:
+        """The holes of removed blocks count as free space, so a write that needs them punches them now."""
+        with contextlib.suppress(errors.NoSpace):
+            return self._space.reserve(size)
+        for pack in self._packs.removals.packs() if self._packs.removals.promised_bytes else ():
+            self._packs.removals.settle(pack)
+            with contextlib.suppress(errors.NoSpace):
+                return self._space.reserve(size)
+        return self._space.reserve(size)
 
     def _finish_write(self, block: Multihash, file: NewFile) -> int | errors.NoSpace:
         if file.error is None:
@@ -194,7 +196,7 @@ class BlockWriter:
 
     def _renew_file(self, block: Multihash, size: int) -> bool:
         """Renew the block's file and return True if it exists. One of the wrong type or size is quarantined."""
-        if self._is_for_pack(size) and self._index.is_complete and block not in self._index:
+        if self._packs.takes(size) and self._index.is_complete and block not in self._index:
             return False  # to look for a file would cost a seek
         try:
             info = self._leases.renew(block, path := self._path(block))
@@ -240,7 +242,7 @@ class FilePacker:
     def _read(self, blocks: list[Multihash], buffer: memoryview) -> Iterator[tuple[Multihash, memoryview]]:
         for block in blocks:
             try:
-                if (length := self._reader.read(block, buffer)) <= MAX_PACKED_BYTES:
+                if (length := self._reader.read(block, buffer)) <= MAX_SMALL_BYTES:
                     yield block, memoryview(bytes(buffer[:length]))
             except errors.Corrupt as error:
                 metrics.BLOCKS_CORRUPT.inc()
@@ -264,3 +266,46 @@ class FilePacker:
                     os.unlink(self._listing.path(block))
                 except OSError as error:  # the next listing brings it up again
                     log.warning("%s is packed, but cannot be deleted: %s", error.filename, error.strerror)
+
+
+# --- leases --------------------------------------------------------------------------------------------
+# Records when a block was last stored or renewed, which is the age that garbage collection goes by.
+
+class Leases(Protocol):
+    """The place where renewals are recorded."""
+
+    def renew(self, block: Multihash, path: str) -> os.stat_result:
+        """Reset the age of the block's file, and return its status. Raises OSError, also if there is no such file."""
+
+    def renewed_ns(self, block: Multihash, info: os.stat_result) -> int:
+        """Return when the block was last stored or renewed. Every renewal changes this value."""
+
+
+class FileLeases:
+    """Leases in the files' modification times, which every version reads. `data_dir` uses these."""
+
+    def renew(self, block: Multihash, path: str) -> os.stat_result:
+        """See `Leases.renew`."""
+        blockfile.renew(path)
+        return os.stat(path)
+
+    def renewed_ns(self, block: Multihash, info: os.stat_result) -> int:
+        """See `Leases.renewed_ns`."""
+        return info.st_mtime_ns
+
+
+class IndexLeases:
+    """Leases in the block index, so that a renewal writes nothing to the block's disk."""
+
+    def __init__(self, index: BlockIndex) -> None:
+        self._index = index
+
+    def renew(self, block: Multihash, path: str) -> os.stat_result:
+        """See `Leases.renew`."""
+        info = os.stat(path)
+        self._index.add(block, info.st_size, max(stamp_ns(), self.renewed_ns(block, info) + 2))
+        return info
+
+    def renewed_ns(self, block: Multihash, info: os.stat_result) -> int:
+        """See `Leases.renewed_ns`."""
+        return self._index.renewed_ns(block, info.st_mtime_ns)

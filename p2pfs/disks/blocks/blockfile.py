@@ -12,12 +12,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
+from p2pfs.base.syncfs import sync_file_system_of
 from p2pfs.disks import layout
 from p2pfs.disks.age_clock import stamp_ns
 from p2pfs.disks.blocks import direct_io
-from p2pfs.disks.blocks.group_commit import GroupCommit, start_writeback
 from p2pfs.disks.blocks.reflink import Clone
-from p2pfs.disks.datadir import has_full_sync, make_folder, sync_file, sync_file_system_of, sync_folder, write_all
+from p2pfs.disks.datadir import has_full_sync, make_folder, sync_file, sync_folder, write_all
 
 T = TypeVar("T")
 _SECOND_NS = 1_000_000_000
@@ -134,6 +134,12 @@ def read(fd: int, into: memoryview, length: int = 0) -> int | None:
     return length
 
 
+def start_writeback(fd: int) -> None:
+    """Start writing a file to the disk, so that its metadata becomes part of the next journal commit."""
+    with contextlib.suppress(OSError):  # only a hint
+        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 class NewFile:
     """A read-only block file that is being written. Each step may raise OSError (see `write_files`)."""
 
@@ -155,11 +161,11 @@ class NewFile:
         self._mtime_ns = mtime_ns
         self._fd = -1
 
-    def write(self, is_buffered: bool = False) -> None:
-        """Write the data under the temporary name. `is_buffered` rules out direct I/O; see `uncache`."""
+    def write(self) -> None:
+        """Write the data under the temporary name."""
         if self._clone is None:
             self._fd = os.open(self._current_path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o440)
-            done = direct_io.write(self._fd, self._data) if self._is_direct and not is_buffered else 0
+            done = direct_io.write(self._fd, self._data) if self._is_direct else 0
             if done < self.size:
                 write_all(self._fd, self._data[done:])
         else:
@@ -168,18 +174,8 @@ class NewFile:
         os.utime(self._fd, ns=(now, now))
 
     def start_writeback(self) -> None:
-        """Start writeback, so that the file's metadata becomes part of the next journal commit."""
+        """See `start_writeback`."""
         start_writeback(self._fd)
-
-    def uncache(self) -> None:
-        """Drop a synced file from the page cache, if direct I/O would have kept it out."""
-        if self._is_direct and self.size >= direct_io.MIN_BYTES:
-            with contextlib.suppress(OSError):  # only a hint
-                os.posix_fadvise(self._fd, 0, 0, os.POSIX_FADV_DONTNEED)
-
-    def fileno(self) -> int:
-        """Return the descriptor, which is open from `write` to `finish`."""
-        return self._fd
 
     def sync(self) -> None:
         """Wait until the data is on disk, then `finish`."""
@@ -227,37 +223,14 @@ def write_files(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool
     the others, and each directory is synced once. Under a low open-file limit the files are written in batches, to
     leave descriptors for other threads and for connections.
     """
-    _in_batches(files, lambda batch: _write_batch(batch, shards, is_durable))
-
-
-def _in_batches(files: Sequence[NewFile], write: Callable[[Sequence[NewFile]], None]) -> None:
     batch_size = max(1, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // FD_LIMIT_DIVISOR)
     try:
         for first in range(0, len(files), batch_size):
-            write(files[first : first + batch_size])
+            _write_batch(files[first : first + batch_size], shards, is_durable)
     except BaseException:
         for file in files:
             file.undo()
         raise
-
-
-def write_in_group(files: Sequence[NewFile], shards: ShardFolders, commit: GroupCommit) -> None:
-    """Like `write_files`, with one sync that other threads share. The temporary names must be in `commit.folder`."""
-    _in_batches(files, lambda batch: _write_group_batch(batch, shards, commit))
-
-
-def _write_group_batch(files: Sequence[NewFile], shards: ShardFolders, commit: GroupCommit) -> None:
-    try:
-        with commit.durably() as written:
-            _step(files, lambda file: file.write(is_buffered=not commit.is_quick))
-            _step(files, lambda file: written.append(file.fileno()))
-        _step(files, NewFile.uncache)
-        _step(files, NewFile.finish)
-        with contextlib.nullcontext() if commit.has_atomic_renames else commit.durably():
-            _step(files, lambda file: file.rename(shards))
-    except OSError as error:
-        for file in files:
-            file.fail(file.error or error)
 
 
 def _write_batch(files: Sequence[NewFile], shards: ShardFolders, is_durable: bool) -> None:

@@ -1,4 +1,4 @@
-"""Recovers the blocks that a crash left in `incoming` (see `group_commit`) and in an old write-ahead log."""
+"""Recovers the blocks that a crash left in the `incoming` or the write-ahead log of an earlier version."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import os
 import stat
 
 from p2pfs.disks import layout
-from p2pfs.disks.blocks import blockfile, group_commit
+from p2pfs.disks.blocks import blockfile
 from p2pfs.disks.blocks.blockfile import NewFile, ShardFolders
 from p2pfs.disks.blocks.listing import DAMAGE_ERRNOS, Listing
 from p2pfs.disks.datadir import sync_file
-from p2pfs.disks.migrate import write_ahead_log
+from p2pfs.disks.migrate import incoming, write_ahead_log
 from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.protocol.wire import MAX_SMALL
 
@@ -49,7 +49,7 @@ class Recovery:
 
         Those that are only in the log are extracted into the directory `scratch`, until `remove_extracted`.
         """
-        for block, path in group_commit.intact_files(self._incoming, self._skip, delete_torn=False):
+        for block, path in incoming.intact_files(self._incoming, self._skip, delete_torn=False):
             self._listing.redirect(block, path)
         if scratch is None:
             return
@@ -79,8 +79,8 @@ class Recovery:
         self._listing.reindex(block)
 
     def _move_incoming(self) -> bool:
-        """Move the intact blocks of an interrupted group commit into place. Return whether there were any."""
-        files = list(group_commit.intact_files(self._incoming, self._skip))
+        """Move the intact blocks in `incoming` into place. Return whether there were any."""
+        files = list(incoming.intact_files(self._incoming, self._skip))
         for block, path in files:
             try:
                 self._shards.ensure(os.path.dirname(target := self._listing.path(block)))
@@ -123,7 +123,7 @@ def _has_content(path: str, data: memoryview) -> bool:
     try:
         with open(path, "rb") as file:
             # After a failed write, the page cache still has the content that the disk lacks. This drops it.
-            group_commit.start_writeback(file.fileno())
+            blockfile.start_writeback(file.fileno())
             return file.read(MAX_SMALL + 1) == data
     except OSError as error:
         if error.errno not in DAMAGE_ERRNOS:

@@ -15,15 +15,12 @@ import mmap
 import os
 from collections.abc import Callable, Iterable, Iterator
 
-from p2pfs.base.spare_memory import Spares
-from p2pfs.formats.ipld.multihash import Multihash
+from p2pfs.base.buffer_reuse import Spares
 from p2pfs.protocol.wire import MAX_BLOCK
 
 MIN_BYTES = 256 * 1024
 SECTOR_BYTES = 4096
 HUGE_PAGE_BYTES = 2 * 1024 * 1024
-HISTORY_SIZE = 4096
-"""The number of recently read blocks to remember: at least this many, and at most twice as many."""
 
 
 def new_buffer(is_huge: bool = True) -> memoryview:
@@ -126,20 +123,3 @@ def _transfer(call: Callable[[int, list[memoryview]], int], fd: int, view: memor
         return 0
     finally:
         fcntl.fcntl(fd, fcntl.F_SETFL, 0)
-
-
-class RecentReads:
-    """Tracks recently read blocks. Threads share it without a lock: a race costs only one more disk read."""
-
-    def __init__(self) -> None:
-        self._newer: set[int] = set()
-        self._older: set[int] = set()
-
-    def is_reread(self, block: Multihash) -> bool:
-        """Record a read of the block, and return whether it was read recently."""
-        key = hash(block)
-        was_read = key in self._newer or key in self._older
-        if len(self._newer) >= HISTORY_SIZE:
-            self._older, self._newer = self._newer, set()
-        self._newer.add(key)
-        return was_read

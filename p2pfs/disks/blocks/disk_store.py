@@ -1,6 +1,6 @@
-"""Implements the block store on one disk: small blocks in packs, others in a file each (see `disks/layout.py`).
+"""Implements the block store on one disk: in packs, or in a file for each block (see `disks/layout.py`).
 
-Until `is_packing` is set, small blocks get files too, which older versions read.
+Large blocks get files in `data_dir`, and any block does while `PackStore.packing` keeps the way back to older versions.
 Files and packs are the true state, and the index is a cache. Of a block that has both, the record counts.
 
 Changes to one block are serialized (`block_locks`) and do not delay other blocks.
@@ -17,14 +17,12 @@ from collections.abc import Callable, Iterator, Sequence
 
 from p2pfs import errors
 from p2pfs.disks import layout
-from p2pfs.disks.blocks import blockfile, group_commit
+from p2pfs.disks.blocks import blockfile
 from p2pfs.disks.blocks.block_locks import BlockLocks
 from p2pfs.disks.blocks.block_reader import BlockReader
-from p2pfs.disks.blocks.block_writer import BlockWriter, FilePacker
+from p2pfs.disks.blocks.block_writer import BlockWriter, FileLeases, FilePacker, IndexLeases, Leases
 from p2pfs.disks.blocks.blockfile import NOT_FOUND_ERRORS
 from p2pfs.disks.blocks.crash_recovery import Recovery
-from p2pfs.disks.blocks.group_commit import GroupCommit
-from p2pfs.disks.blocks.leases import FileLeases, IndexLeases, Leases
 from p2pfs.disks.blocks.listing import Listing
 from p2pfs.disks.blocks.mount_check import MountCheck
 from p2pfs.disks.blocks.quarantine import Quarantine
@@ -32,7 +30,7 @@ from p2pfs.disks.blocks.reflink import Clone
 from p2pfs.disks.blocks.space_accounting import Recount, Space, generation
 from p2pfs.disks.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer
 from p2pfs.disks.datadir import disk_error, disk_errors, make_folder
-from p2pfs.disks.disk_report import Inodes
+from p2pfs.disks.fill_level import Inodes
 from p2pfs.disks.index.pack_index import PackIndex
 from p2pfs.disks.packs.pack_check import Checked
 from p2pfs.disks.packs.pack_store import PackStore
@@ -56,9 +54,9 @@ class DiskStore:
     ) -> None:
         """Open or create the store. Sizes are in bytes, and a `max_size` of None is unlimited.
 
-        `is_direct` enables `direct_io`. An `index_path` elsewhere is for a disk of `[storage] disks`, which uses group
-        commit and keeps its leases in that index. A store with `is_read_only` is only for reading; its crash recovery
-        writes to `scratch`, a directory on another disk. Raises NoSpace, Busy, Refused.
+        `is_direct` enables `direct_io`. An `index_path` elsewhere is for a disk of `[storage] disks`, which packs large
+        blocks too, and keeps all leases in that index. A store with `is_read_only` is only for reading; its crash
+        recovery writes to `scratch`, a directory on another disk. Raises NoSpace, Busy, Refused.
         """
         self._data_dir = os.path.abspath(data_dir)
         self._blocks = os.path.join(self._data_dir, layout.BLOCKS)
@@ -82,7 +80,7 @@ class DiskStore:
             self.packs = PackStore(self._data_dir, self.index, Host(
                 is_read_only, lambda: self.is_mounted, self._locks.lock_blocks, self._on_record_gone,
                 self._quarantine.save, self._quarantine.move, self._quarantine.note_damage,
-            ))
+            ), is_for_large=index_path is not None, is_direct=is_direct)
             self._listing = Listing(self._blocks, self.index, self._locks, self.packs)
             self._path = self._listing.path
             self._reader = BlockReader(self._listing, self._quarantine, is_direct)
@@ -99,8 +97,6 @@ class DiskStore:
                 return
             if self._recovery.run(is_unclean=not is_new and not self._space.usage().is_exact):
                 self._count_from_index()
-            if index_path is not None and group_commit.is_supported(self._blocks):
-                self._writer.group_commit = GroupCommit(os.path.join(self._data_dir, layout.INCOMING))
 
     # --- reads ---------------------------------------------------------------------------------------
 
@@ -112,6 +108,12 @@ class DiskStore:
         self._listing.note(block, info is not None)
         # Here and below: the file may have been packed since the first look.
         return bool(self.packs.stat(block, is_final=info is None and not renew, renew=renew) or info)
+
+    def have(self, blocks: Sequence[Multihash], renew: bool = False) -> list[bool]:
+        """See `BlockStore.have`."""
+        self.index.prefetch(blocks)
+        packed = (self.packs.renew_intact if renew else self.packs.intact)(blocks, Check.HEADER)
+        return [block in packed or self.has(block, renew) for block in blocks]
 
     def stat_block(self, block: Multihash) -> BlockStat | None:
         """See `BlockStore.stat_block`. Only a regular file counts as a block."""
@@ -142,12 +144,14 @@ class DiskStore:
     def read(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read`."""
         check_buffer(into)
-        return self._read(self._reader.read, block, into)
+        lengths = self.packs.read_quickly([(block, into)], is_checked=True)
+        return lengths[0] if lengths else self._read(self._reader.read, block, into)
 
     def read_unchecked(self, block: Multihash, into: memoryview) -> int:
         """See `BlockStore.read_unchecked`."""
         check_buffer(into)
-        return self._read(self._reader.read_unchecked, block, into)
+        lengths = self.packs.read_quickly([(block, into)])
+        return lengths[0] if lengths else self._read(self._reader.read_unchecked, block, into)
 
     def prefetch(self, blocks: Sequence[Multihash], is_final: bool = False) -> None:
         """See `BlockStore.prefetch`."""
@@ -158,9 +162,10 @@ class DiskStore:
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """See `BlockStore.read_many`."""
         outcomes: list[int | errors.P2pfsError] = []
-        for block, into in slots:
+        lengths = self.packs.read_quickly(slots)
+        for number, (block, into) in enumerate(slots):
             try:
-                outcomes.append(self._read(self._reader.read_quickly, block, into))
+                outcomes.append(lengths.get(number) or self._read(self._reader.read_quickly, block, into))
             except errors.P2pfsError as error:
                 outcomes.append(error.with_traceback(None))  # it would form a reference cycle with this frame
         return outcomes
@@ -213,15 +218,6 @@ class DiskStore:
         return self._reader.reflink_into(block, fd, offset)
 
     # --- writes --------------------------------------------------------------------------------------
-
-    @property
-    def is_packing(self) -> bool:
-        """Whether small blocks go to packs. Set it only once older versions refuse this directory."""
-        return self._writer.is_packing
-
-    @is_packing.setter
-    def is_packing(self, value: bool) -> None:
-        self._writer.is_packing = value
 
     def clone_range(self, fd: int, offset: int, size: int) -> Clone | None:
         """See `BlockStore.clone_range`."""
@@ -288,7 +284,7 @@ class DiskStore:
     def free_bytes(self) -> int:
         """See `BlockStore.free_bytes`."""
         try:
-            return self._space.free_bytes()
+            return self._space.free_bytes(self.packs.removals.promised_bytes)
         except OSError as error:
             raise disk_error(f"cannot stat the disk of {self._data_dir}", error) from error
 
@@ -354,10 +350,20 @@ class DiskStore:
         shards = self.index.lost_shards if only_losses else self.index.changed_shards
         return {shards.pop() for _ in range(len(shards))}
 
+    @property
+    def is_check_due(self) -> bool:
+        """Whether `fault` or `check_index` has more to do than to find nothing. Does no I/O."""
+        is_counted = self.index.is_complete and not self.index.has_corrected and self.usage().is_exact
+        return self._mount_check.is_probe_due or self._is_sample_due or not is_counted
+
+    @property
+    def _is_sample_due(self) -> bool:
+        return time.monotonic() - self._sampled_at > SAMPLE_INTERVAL_S
+
     def check_index(self) -> bool:
         """See `BlockStore.check_index`."""
         self.index.flush()
-        if time.monotonic() - self._sampled_at > SAMPLE_INTERVAL_S and self._mount_check.is_mounted:
+        if self._is_sample_due and self._mount_check.is_mounted:
             self._sampled_at = time.monotonic()
             self.packs.survey()
             if self._listing.has_lost_many():
@@ -389,7 +395,8 @@ class DiskStore:
     def close(self) -> None:
         """See `BlockStore.close`. Saves the usage counters for the next start."""
         try:
-            self.packs.write_pending_marks()
+            if self._mount_check.is_mounted and not self._is_read_only:
+                self.packs.close()
             # Otherwise the next start is to recover as after a crash, which costs less than a new index.
             if self._mount_check.is_mounted and not self._is_read_only and self.index.flush():
                 self._space.save()

@@ -15,8 +15,8 @@ from typing import NamedTuple, Protocol
 from p2pfs import errors
 from p2pfs.base.sparse import is_hole
 from p2pfs.disks.blocks.store_interface import BlockStore
-from p2pfs.formats.ipld.chunker import Chunker
 from p2pfs.formats.ipld.directory import quote_name
+from p2pfs.formats.ipld.import_profile import Chunker
 from p2pfs.formats.ipld.multihash import Multihash, hash_zeros, match_each, multihash, multihashes
 from p2pfs.protocol.block_batch import weight
 from p2pfs.protocol.wire import MAX_BLOCK, MAX_MESSAGE, MAX_SMALL

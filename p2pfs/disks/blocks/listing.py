@@ -71,7 +71,8 @@ class Listing:
         return True
 
     def blocks(self, shard: int) -> set[Multihash]:
-        """List a shard. Its packed blocks come from the index, since only a read of all packs would find them."""
+        """List a shard. Its packed blocks come from the index, since they may be in any pack."""
+        self._packs.compare_tables(shard)
         files = self.files(shard)
         packed = self._packs.blocks(shard)
         if not all(map(self._packs.stat, sorted(packed)[:PROBES])):

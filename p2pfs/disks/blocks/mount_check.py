@@ -36,6 +36,11 @@ class MountCheck:
         except OSError:
             return False
 
+    @property
+    def is_probe_due(self) -> bool:
+        """Whether `fault` would try a write."""
+        return self.needs_probe or bool(self._fault) or time.monotonic() - self._probed_at > PROBE_S
+
     def fault(self) -> str:
         """Return a short reason why the disk is unwritable, or "" if it is writable or merely full.
 
@@ -46,7 +51,7 @@ class MountCheck:
                 raise errors.Unready(f"{self._path} is on a different disk than at startup: restart the node")
             self.needs_probe = True
             return "it is not mounted any more"
-        if self.needs_probe or self._fault or time.monotonic() - self._probed_at > PROBE_S:
+        if self.is_probe_due:
             is_routine = not (self.needs_probe or self._fault) and os.access(self._path, os.W_OK)
             self.needs_probe = False
             self._fault = self._probe_write(_touch_folder if is_routine else _write_file)

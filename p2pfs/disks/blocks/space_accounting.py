@@ -20,7 +20,7 @@ from p2pfs import errors
 from p2pfs.disks.blocks.block_locks import BlockLocks
 from p2pfs.disks.blocks.store_interface import Usage
 from p2pfs.disks.datadir import sync_folder, write_atomically
-from p2pfs.disks.disk_report import Fill, Inodes
+from p2pfs.disks.fill_level import Fill, Inodes
 from p2pfs.formats.placement import SHARDS
 
 USAGE_FILE = "usage"
@@ -60,14 +60,14 @@ class Space:
         """Whether a count must precede the next reservation, because `max_size` is set and the usage is not exact."""
         return self._max_size is not None and not self._is_exact
 
-    def free_bytes(self) -> int:
-        """Return how many bytes can still be reserved. Raises OSError."""
+    def free_bytes(self, promised_bytes: int = 0) -> int:
+        """Return how many bytes can still be reserved, once the promised ones are freed. Raises OSError."""
         free = os.statvfs(self._data_dir)
         self.inodes = Inodes(free.f_files, free.f_favail) if free.f_files else Inodes()
         if free.f_files and not free.f_favail:
             return 0
         with self._lock:
-            available = free.f_bavail * free.f_frsize - self._reserved_disk_bytes - self._reserve_free
+            available = free.f_bavail * free.f_frsize + promised_bytes - self._reserved_disk_bytes - self._reserve_free
             if self._max_size is not None:
                 available = min(available, self._max_size - self._bytes - self._reserved_bytes)
         return max(0, available)

@@ -57,6 +57,9 @@ class BlockStore(Protocol):
         file exists while another thread changes the block, this waits for the outcome.
         """
 
+    def have(self, blocks: Sequence[Multihash], renew: bool = False) -> list[bool]:
+        """Like `has` for each block. Packed ones share their lookups and reads."""
+
     def stat_block(self, block: Multihash) -> BlockStat | None:
         """Return the size and age token of a block without renewing it, or None if `has` would return False."""
 

@@ -3,7 +3,7 @@
 The index is a cache in SQLite. It may lag behind the disk or be wrong, so a caller that relies on a block must check
 its file or record. No method raises: after any error the index is dropped, and is incomplete until it is rebuilt.
 
-It can also hold leases (`blocks/leases.py`). Whenever some may have been lost, all blocks count as renewed then.
+It can also hold leases (`blocks/block_writer.py`). Whenever some may have been lost, all blocks count as renewed then.
 """
 
 from __future__ import annotations
@@ -19,18 +19,17 @@ from typing import Any, Literal, NamedTuple
 
 from p2pfs.disks import layout
 from p2pfs.disks.age_clock import stamp_ns
-from p2pfs.disks.index import baseline, places
-from p2pfs.disks.index.baseline import Stamp
-from p2pfs.disks.index.places import MAX_PACKED_BYTES, Packed, PackTable
-from p2pfs.disks.migrate.databases import ADD_PACK_COLUMNS
-from p2pfs.disks.sqlite_cache import SqliteCache, execute_rows, select_keys
-from p2pfs.disks.sqlite_transaction import transaction
+from p2pfs.disks.index import audit_baseline, pack_locations
+from p2pfs.disks.index.audit_baseline import Stamp
+from p2pfs.disks.index.pack_locations import MAX_SMALL_BYTES, Packed, PackTable
+from p2pfs.disks.migrate.databases import ADD_HOLLOW_BYTES, ADD_PACK_COLUMNS
+from p2pfs.disks.sqlite_files import SqliteCache, execute_rows, select_keys, transaction
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.formats.placement import SHARDS
 
 log = logging.getLogger(__name__)
 
-VERSION = 2
+VERSION = 3
 MAX_PENDING = 1000
 """Changes are written in batches of this size, and by `flush`."""
 MAX_RECENT = 4096
@@ -52,7 +51,8 @@ _SCHEMA = """
         bytes = bytes + new.size - old.size, blocks_plus_bytes = blocks_plus_bytes + new.size - old.size; END;
 """
 _OTHER_TABLES = f"""
-    {baseline.STAMPS_SCHEMA} CREATE TABLE IF NOT EXISTS flushed (at); {places.SCHEMA} PRAGMA user_version = {VERSION};
+    {audit_baseline.STAMPS_SCHEMA} CREATE TABLE IF NOT EXISTS flushed (at); {pack_locations.SCHEMA}
+    PRAGMA user_version = {VERSION};
 """
 _UPSERT = (
     "INSERT INTO blocks {} ON CONFLICT (key) DO UPDATE"
@@ -129,11 +129,13 @@ class BlockIndex(SqliteCache):
             "SELECT is_complete, all_renewed, generation FROM state"
         ).fetchone()
         expected = _RUNNING if generation is None else generation
-        if (version := db.execute("PRAGMA user_version").fetchone()[0]) not in (1, VERSION) or saved != expected:
+        if (version := db.execute("PRAGMA user_version").fetchone()[0]) not in (1, 2, VERSION) or saved != expected:
             self._drop()
             return
         if version == 1:
             db.executescript(f"BEGIN; {ADD_PACK_COLUMNS} {_OTHER_TABLES} COMMIT")
+        if version == 2:
+            db.executescript(f"BEGIN; {ADD_HOLLOW_BYTES} PRAGMA user_version = {VERSION}; COMMIT")
         self.packs.load(db)
         ((first_unpacked, file_shards),) = self._query("SELECT first_unpacked, file_shards FROM state")
         self.unpacked_shards, self._file_shards = set(range(SHARDS)[first_unpacked:]), int(file_shards, 16)
@@ -179,7 +181,7 @@ class BlockIndex(SqliteCache):
         """Record that the block has a file, and optionally when its lease was renewed. A packed block stays so."""
         with self._lock:
             self._file_shards |= 1 << shard_of(block)
-            if size <= MAX_PACKED_BYTES:
+            if size <= MAX_SMALL_BYTES:
                 self.unpacked_shards.add(shard_of(block))
             if self._packed(block):
                 return
@@ -231,11 +233,11 @@ class BlockIndex(SqliteCache):
         removed = [block for block, entry in self._pending.items() if not entry]
         with transaction(db):
             execute_rows(db, _UPSERT, sorted(
-                (key_of(block), it.size, it.renewed_ns, places.encode(block, it.packed))
+                (key_of(block), it.size, it.renewed_ns, pack_locations.encode(block, it.packed))
                 for block, it in self._pending.items() if it
             ))
             execute_rows(db, "DELETE FROM blocks WHERE key IN ({})", zip(sorted(map(key_of, removed))))
-            baseline.note_removals(db, map(shard_of, removed))
+            audit_baseline.note_removals(db, map(shard_of, removed))
             self.packs.save(db)
             self._note_progress()
         self._pending.clear()
@@ -269,17 +271,17 @@ class BlockIndex(SqliteCache):
             self.flush()
             if self._db is not None and self.is_complete and not self._pending:
                 with contextlib.suppress(sqlite3.OperationalError), transaction(self._db):
-                    stamp = baseline.new_stamp(self._db)
-                    baseline.note_removals(self._db, self._damaged_shards)
+                    stamp = audit_baseline.new_stamp(self._db)
+                    audit_baseline.note_removals(self._db, self._damaged_shards)
                     return stamp
         return None
 
     def removed_since(self, stamp: Stamp) -> set[int] | None:
-        """See `baseline.removed_since`."""
+        """See `audit_baseline.removed_since`."""
         with self._guarded():
             self.flush()
             if self._db is not None and self.is_complete and not self._pending:
-                return baseline.removed_since(self._db, stamp)
+                return audit_baseline.removed_since(self._db, stamp)
         return None
 
     def close(self, generation: int | None) -> None:
@@ -314,7 +316,7 @@ class BlockIndex(SqliteCache):
             if block in self._pending:
                 found = entry.packed if (entry := self._pending[block]) else False
             elif rows := self._query("SELECT place FROM blocks WHERE key = ?", key_of(block)):
-                found = places.decode(block, rows[0][0] or b"")
+                found = pack_locations.decode(block, rows[0][0] or b"")
             self._remember({block: found})
             return found
         return False
@@ -441,7 +443,7 @@ def decode_entries(results: list[Any]) -> dict[Multihash, Packed | None]:
     for row in (row for (text,) in results if text for row in text.split(",")):
         key, place = map(bytes.fromhex, row.split(":"))
         block = key[-2:] + key[:-2]
-        entries[block] = places.decode(block, place)
+        entries[block] = pack_locations.decode(block, place)
     return entries
 
 

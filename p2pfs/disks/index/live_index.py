@@ -12,18 +12,19 @@ import json
 import os
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator
-from typing import Any
+from typing import NamedTuple, TypeVar
 
 from xxhash import xxh3_64_intdigest
 
-from p2pfs.disks.index import baseline
+from p2pfs.disks.index import audit_baseline
 from p2pfs.disks.index.live_block import LiveBlock
 from p2pfs.disks.index.live_table import by_block, pack, unpack
-from p2pfs.disks.sqlite_cache import SqliteCache, execute_rows, select_keys
-from p2pfs.disks.sqlite_transaction import transaction
+from p2pfs.disks.sqlite_files import SqliteCache, execute_rows, select_keys, transaction
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
+from p2pfs.formats.json_records import encode
 from p2pfs.formats.placement import SHARDS
 
+T = TypeVar("T")
 VERSION = 5
 _LAST = b"\xff" * 80
 _MODULUS = 2**64
@@ -45,7 +46,7 @@ class LiveIndex(SqliteCache):
         self._checksums, self._total = [0] * SHARDS, 0
         self.revision = 0
         """It rises before any change but `add`."""
-        self.baseline = baseline.Baseline(self._opened)
+        self.baseline = audit_baseline.Baseline(self._opened)
         """The audit's results for replicas. Its keys are blocks."""
         self._unverified: set[int] = set()
 
@@ -54,7 +55,7 @@ class LiveIndex(SqliteCache):
         """Whether the index can be used."""
         return self._db is not None
 
-    def load(self) -> dict[str, Any] | None:
+    def load(self, shape: type[T]) -> T | None:
         """Open the file, and return the state that was last passed to `save`; None if there is none. Never raises."""
         self._disconnect()
         if os.path.exists(self._path):
@@ -66,14 +67,14 @@ class LiveIndex(SqliteCache):
                     if version == VERSION and state is not None:
                         self._load_checksums()
                         self._unverified = self.shards()
-                        return dict(state)
+                        return audit_baseline.decode_saved(shape, state)
         self.remove()
         return None
 
-    def load_baseline(self) -> dict[str, Any]:
-        """See `Baseline.load`."""
+    def load_baseline(self, shape: type[T]) -> T | None:
+        """Read the baseline, and return the context that was saved with it."""
         with self._opened() as db:
-            return self.baseline.load(db)
+            return audit_baseline.decode_saved(shape, context) if (context := self.baseline.load(db)) else None
 
     def verify(self) -> None:
         """Read the shards that have not been read since `load`."""
@@ -105,12 +106,12 @@ class LiveIndex(SqliteCache):
             db.execute("CREATE TABLE live (key BLOB PRIMARY KEY) WITHOUT ROWID")
             db.execute("CREATE TABLE checksums (shard INTEGER PRIMARY KEY, value)")
             db.execute("CREATE TABLE state (value, checksum)")
-            db.executescript(baseline.SCHEMA)
+            db.executescript(audit_baseline.SCHEMA)
 
-    def save(self, state: dict[str, Any] | None) -> None:
-        """Save a JSON-compatible state, or with None keep the next start from using the index."""
+    def save(self, state: NamedTuple | None) -> None:
+        """Save a record, or with None keep the next start from using the index."""
         with self._opened() as db, transaction(db):
-            text = json.dumps([VERSION, state]).encode()
+            text = json.dumps([VERSION, encode(state)]).encode()
             db.execute("DELETE FROM state")
             db.execute("INSERT INTO state VALUES (?, ?)", (text, str(xxh3_64_intdigest(text))))
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from p2pfs.disks.age_clock import stamp_ns
-from p2pfs.disks.index import places
+from p2pfs.disks.index import pack_locations
 from p2pfs.disks.index.block_index import ENTRY, MAX_RECENT, BlockIndex, Entry, decode_entries, first_key, key_of
-from p2pfs.disks.index.places import MAX_PACKED_BYTES, Packed, PackId, PackState, Place
-from p2pfs.disks.sqlite_cache import execute_rows
+from p2pfs.disks.index.pack_locations import MAX_SMALL_BYTES, Packed, PackId, PackState, Place
+from p2pfs.disks.sqlite_files import execute_rows
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.formats.placement import SHARDS
 
@@ -55,11 +55,17 @@ class PackIndex(BlockIndex):
         entry = self._packed(block)
         return max(entry.renewed_ns, self._all_renewed) if entry else None
 
-    def renew(self, block: Multihash) -> bool:
-        """Reset the age of a block, and return whether it is packed."""
+    def renew(self, blocks: Iterable[Multihash]) -> list[Multihash]:
+        """Reset the age of blocks, and return those that are packed."""
+        renewed = []
         with self._lock:
-            place, lease_ns = self.place(block), self.lease_ns(block)
-            return lease_ns is not None and self.repoint(block, place, place, max(stamp_ns(), lease_ns + 2))
+            now_ns = max(stamp_ns(), self._all_renewed + 2)
+            for block in blocks:
+                if (entry := self._packed(block)) and self._db is not None:
+                    packed = Packed(entry.place, max(now_ns, entry.renewed_ns + 2))
+                    self._queue(block, Entry(entry.place.size, 0, packed), changes_shard=False)
+                    renewed.append(block)
+        return renewed
 
     def repoint(self, block: Multihash, old: Place | None, new: Place | None, renewed_ns: int = 0) -> bool:
         """Change where a block is packed, and return False if that is not `old`. Its lease is never shortened."""
@@ -105,9 +111,16 @@ class PackIndex(BlockIndex):
             if self.packs.states.get(pack) == old:
                 self.packs.set(pack, old._replace(live_bytes=live_bytes))
 
+    def add_hollow(self, pack: PackId, count: int, is_total: bool = False) -> None:
+        """Add to the `PackState.hollow_bytes` of a known pack, or replace them."""
+        with self._lock:
+            total = count if is_total else self.packs[pack].hollow_bytes + count
+            if (state := self.packs.states.get(pack)) and total != state.hollow_bytes:
+                self.packs.set(pack, state._replace(hollow_bytes=total))
+
     def places_in(self, packs: Collection[PackId]) -> Iterator[dict[Multihash, Place]]:
         """Yield, in portions, the blocks that are said to be in these packs. This reads the whole index."""
-        condition, ids = f"instr(?, substr(place, 1, {places.ID_BYTES}))", b"".join(packs)
+        condition, ids = f"instr(?, substr(place, 1, {pack_locations.ID_BYTES}))", b"".join(packs)
         for first in range(0, SHARDS, SHARDS_PER_QUERY):
             entries = self._in_shards(range(first, first + SHARDS_PER_QUERY), condition, ids)
             if found := {block: it.place for block, it in entries.items() if it and it.place.pack in packs}:
@@ -122,7 +135,7 @@ class PackIndex(BlockIndex):
         """Return False if no block of the shard has had a file, without going through its entries."""
         return bool(self._file_shards >> shard & 1)
 
-    def files(self, shard: int, max_bytes: int = MAX_PACKED_BYTES) -> set[Multihash]:
+    def files(self, shard: int, max_bytes: int = MAX_SMALL_BYTES) -> set[Multihash]:
         """Return the blocks of a shard, up to a size, that are not packed."""
         if not self.has_had_files(shard):
             return set()

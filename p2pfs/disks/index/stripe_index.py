@@ -18,11 +18,10 @@ from typing import Any, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
-from p2pfs.disks.index import baseline
-from p2pfs.disks.index.baseline import Stamp
+from p2pfs.disks.index import audit_baseline
+from p2pfs.disks.index.audit_baseline import Stamp
 from p2pfs.disks.index.dirty_blocks import Scope
-from p2pfs.disks.sqlite_cache import SqliteCache, select_keys
-from p2pfs.disks.sqlite_transaction import transaction
+from p2pfs.disks.sqlite_files import SqliteCache, select_keys, transaction
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.formats.placement import SHARDS
 from p2pfs.formats.redundancy import Redundancy
@@ -87,7 +86,7 @@ class StripeIndex(SqliteCache):
         self._changed_shards: set[int] = set()
         self.resets = 0
         """How often the index was lost."""
-        self.baseline = baseline.Baseline(self._opened)
+        self.baseline = audit_baseline.Baseline(self._opened)
         """The results of the audit of stripes."""
         self._unverified: set[int] = set()
         self._has_stamp = False
@@ -103,7 +102,9 @@ class StripeIndex(SqliteCache):
             if (db := self._db) is None:
                 self._remove()
                 db = self._open(":memory:" if self.resets else "")
-                db.executescript(f"BEGIN; {_SCHEMA} {_triggers()} {baseline.SCHEMA} {baseline.STAMPS_SCHEMA} COMMIT")
+                db.executescript(
+                    f"BEGIN; {_SCHEMA} {_triggers()} {audit_baseline.SCHEMA} {audit_baseline.STAMPS_SCHEMA} COMMIT"
+                )
             yield db
 
     def _open(self, path: str = "") -> sqlite3.Connection:
@@ -130,13 +131,13 @@ class StripeIndex(SqliteCache):
             return None
         with self._opened() as db, transaction(db):
             self._has_stamp = True
-            return baseline.new_stamp(db)
+            return audit_baseline.new_stamp(db)
 
     def restore(self, stamp: Stamp | None) -> set[int] | None:
         """Open the file if it knows the stamp, and return the shards that have lost live maps since. Never raises."""
         if stamp and os.path.exists(self._path):
             with contextlib.suppress(StripeIndexLost), self._guarded():
-                if (demoted := baseline.removed_since(db := self._open(), stamp)) is not None:
+                if (demoted := audit_baseline.removed_since(db := self._open(), stamp)) is not None:
                     self.baseline.load(db)
                     self._unverified, self._has_stamp = set(range(_PARTS)), True
                     return demoted
@@ -193,7 +194,7 @@ class StripeIndex(SqliteCache):
                 ids = [id for (id,) in db.execute("SELECT stripe FROM listed WHERE shard = ? AND block = ?", key)]
                 self._changed_shards |= (sharing := {shard for id in ids for shard in _sharing_shards(db, id)})
                 self.baseline.invalidate_in(db, sharing)
-                baseline.note_removals(db, [shard])
+                audit_baseline.note_removals(db, [shard])
                 if block in maps:
                     db.execute("UPDATE maps SET is_live = ? WHERE shard = ? AND block = ?", (maps[block], *key))
                 else:
@@ -263,11 +264,11 @@ class StripeIndex(SqliteCache):
         """Return the ids of the stripes that the baseline of a shard has not counted."""
         return {it for it in self.baseline.open_keys(shard) if len(it) == _ID_BYTES}
 
-    def save_baseline(self, layout: str, checked: Mapping[int, baseline.Checked]) -> None:
+    def save_baseline(self, layout: str, checked: Mapping[int, audit_baseline.Checked]) -> None:
         """Save the results of those shards that have not changed since they were checked."""
         with self._lock:
             unchanged = checked.keys() - self._changed.keys() - self._changed_shards
-            self.baseline.save(layout, {shard: checked[shard] for shard in unchanged}, {})
+            self.baseline.save(layout, {shard: checked[shard] for shard in unchanged})
 
     @property
     def changed_count(self) -> int:

@@ -12,6 +12,8 @@ ADD_PACK_COLUMNS = """
     ALTER TABLE state ADD file_shards DEFAULT '-1';
 """
 """The script for a block index of format 1."""
+ADD_HOLLOW_BYTES = "ALTER TABLE packs ADD hollow_bytes DEFAULT 0;"
+"""The same for format 2."""
 _PIN_COLUMNS = {"expires": "INTEGER", "coding": "TEXT", "notes": "TEXT"}
 
 

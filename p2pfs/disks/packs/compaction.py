@@ -1,8 +1,11 @@
-"""Gives back the space of removed records.
+"""Gives back the space of removed records that have left no holes, and gathers what holes have scattered.
 
 A pack is emptied from its end: some records are appended to the open pack and read back, and then the file is cut
-before them. Each step frees what it took, so a reserve is enough on a full disk. A crash leaves a record twice at most.
-Only a mark lets a record go, never the lack of an index entry.
+before them. Each step frees what it took, so a reserve is enough on a full disk. A crash leaves a record twice at
+most. Only a mark lets a record go, never the lack of an index entry.
+
+That reverses the order of the steps, which would cost large files a seek for each block. So while there is space,
+the records of such a disk are first moved in their order.
 """
 
 from __future__ import annotations
@@ -13,13 +16,14 @@ import logging
 from collections.abc import Iterator, Mapping
 from typing import NoReturn
 
-from p2pfs.disks.index.places import PackId, PackState, record_bytes
+from p2pfs.disks.index.pack_locations import PackId, PackState
 from p2pfs.disks.packs import appender
 from p2pfs.disks.packs.appender import Appender, NewRecord
 from p2pfs.disks.packs.pack_check import PackCheck, packed_bytes
-from p2pfs.disks.packs.pack_format import Record, Window
+from p2pfs.disks.packs.pack_format import Record, Window, end_of
 from p2pfs.disks.packs.records import Records
-from p2pfs.disks.reserve import FULL_ERRNOS
+from p2pfs.disks.reserved_space import FULL_ERRNOS
+from p2pfs.formats.ipld.multihash import Multihash
 
 log = logging.getLogger(__name__)
 
@@ -28,14 +32,20 @@ DEAD_SHARE = 0.2
 DEAD_SHARE_IF_FULL = 0.02
 MAX_SMALL_PACKS = 8
 """Each start begins a new pack. Beyond this many, the small ones are merged."""
+SCATTERED_SHARE = 0.75
+"""A pack with this share of holes is compacted too. That frees nothing, but lets new packs have large extents."""
+MOVE_BYTES = 8 * 1024 * 1024
 
 
 def worth_compacting(states: Mapping[PackId, PackState], is_nearly_full: bool) -> list[PackId]:
     """Return the packs to compact, the emptiest first."""
     known = {pack: it for pack, it in states.items() if it.size >= 0}
     share = DEAD_SHARE_IF_FULL if is_nearly_full else DEAD_SHARE
-    packs = {pack for pack, it in known.items() if it.dead_bytes >= share * it.size}
-    if len(small := [pack for pack, it in known.items() if it.size < appender.PACK_BYTES // 4]) > MAX_SMALL_PACKS:
+    packs = {pack for pack, it in known.items() if it.dead_bytes >= share * (it.size - it.hollow_bytes)}
+    if not is_nearly_full:
+        least = appender.PACK_BYTES
+        packs.update(pack for pack, it in known.items() if it.hollow_bytes >= SCATTERED_SHARE * max(it.size, least))
+    if len(small := [pack for pack, it in known.items() if appender.is_small(it.size)]) > MAX_SMALL_PACKS:
         packs.update(small)
     return sorted(packs, key=lambda pack: (known[pack].live_bytes / max(1, known[pack].size), pack))
 
@@ -58,6 +68,12 @@ class Compaction:
         self._appender.close_pack(self._pack)
         self._size = self._index.packs[self._pack].size
         self._check_unchanged()
+        live_bytes = self._index.packs[self._pack].live_bytes
+        if self._appender.takes_large and 0 < 2 * live_bytes < self._folder.disk_bytes()[1]:
+            yield from self._move_in_order()
+        if (table := self._records.removals.contents(self._pack)) and not table.live():
+            self._cut([], 0)
+            return
         extents, found, removed_before = [], 0, self._records.removed_bytes
         for window in self._folder.windows(self._pack, 0, self._size, self._fail):
             found += packed_bytes(self._check.reconcile(window))
@@ -75,6 +91,18 @@ class Compaction:
             yield sum(it.place.size for it in windows[0].records)
         if not extents:
             self._cut([], 0)
+
+    def _move_in_order(self) -> Iterator[int]:
+        records: list[Record] = []
+        for window in self._folder.windows(self._pack, 0, self._size, self._fail):
+            records += window.records
+            if window.end == self._size or sum(it.place.size for it in records) >= MOVE_BYTES:
+                with self._records.host.lock_blocks([it.block for it in records]):
+                    for it in self._copy(records):
+                        self._records.retire(it.block, it.place)
+                self._records.removals.settle(self._pack)
+                yield 2 * sum(it.place.size for it in records)
+                records = []
 
     def set_aside(self) -> Iterator[int]:
         """Like `steps`, for a pack with a bad sector. It goes to the quarantine, which keeps that sector out of use."""
@@ -96,7 +124,7 @@ class Compaction:
         left, count, self._gaps = window.records, len(window.records), window.gaps
         kept = len(left)  # the first step moves nothing, and so needs no space
         while self._size > window.start:
-            new_size = _end(left[kept - 1]) if kept else window.start
+            new_size = end_of(*left[kept - 1][:2]) if kept else window.start
             try:
                 self._folder.reserve.lend_to(functools.partial(self._cut, left[kept:], new_size))
                 left = left[:kept]
@@ -106,7 +134,9 @@ class Compaction:
                 count //= 2
             kept = max(0, len(left) - count)
 
-    def _copy(self, records: list[Record]) -> None:
+    def _copy(self, records: list[Record]) -> list[Record]:
+        """Return the records that were in use, and whose blocks now have verified new ones."""
+        intact: set[Multihash] = set()
         self._index.prefetch(it.block for it in records)
         for it in records:
             self._records.adopt(it.block, it.place)
@@ -116,6 +146,7 @@ class Compaction:
             for it in live:
                 if it.block not in intact:  # the disk has garbled the write, so the old record stays in use
                     self._records.adopt(it.block, it.place)
+        return [it for it in live if it.block in intact]
 
     def _cut(self, records: list[Record], new_size: int) -> None:
         """Cut the pack, after moving these records, which are all that lie behind `new_size`, and any damaged bytes."""
@@ -136,6 +167,7 @@ class Compaction:
                 self._check_unchanged()
                 self._folder.cut(self._pack, new_size)
                 index.resize(self._pack, self._size, new_size or None)
+                index.add_hollow(self._pack, 0, is_total=True)  # so that an interrupted compaction goes on
                 self._size = new_size
         if not new_size:
             self._folder.reserve.fill()  # before a writer takes the inode
@@ -152,7 +184,3 @@ class Compaction:
 
 def _extent(window: Window) -> tuple[int, int, list[tuple[int, int]]]:
     return window.start, window.end, [(offset, len(data)) for offset, data in window.gaps]
-
-
-def _end(record: Record) -> int:
-    return record.place.offset + record_bytes(record.block, record.place.size)

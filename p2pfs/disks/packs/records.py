@@ -6,7 +6,7 @@ import contextlib
 import enum
 import logging
 import threading
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from p2pfs import errors, metrics
@@ -15,15 +15,18 @@ from p2pfs.disks.age_clock import stamp_ns
 from p2pfs.disks.datadir import RESOURCE_ERRNOS
 from p2pfs.disks.device_reads import ReadFailed
 from p2pfs.disks.index.pack_index import PackIndex
-from p2pfs.disks.index.places import Place, record_bytes
+from p2pfs.disks.index.pack_locations import MAX_SMALL_BYTES, Place, record_bytes
 from p2pfs.disks.packs import pack_format
+from p2pfs.disks.packs.appender import Appender
 from p2pfs.disks.packs.pack_folder import PackFolder
+from p2pfs.disks.packs.pack_format import end_of
+from p2pfs.disks.packs.removals import Removals
 from p2pfs.formats.ipld.multihash import Multihash, matches, shard_of
 
 log = logging.getLogger(__name__)
 
-MAX_GAP_BYTES = 256 * 1024
-"""Reading on is cheaper than a seek."""
+MAX_GAP_BYTES, MAX_CACHED_GAP_BYTES = 256 * 1024, 16 * 1024
+"""Reading on is cheaper than a seek, or from the page cache than another system call."""
 
 
 class Check(enum.IntEnum):
@@ -60,16 +63,23 @@ class _Damaged(Exception):
 class Records:
     """The records that the index points to. Thread-safe. Methods raise OSError."""
 
-    def __init__(self, folder: PackFolder, index: PackIndex, host: Host) -> None:
+    def __init__(self, folder: PackFolder, index: PackIndex, appender: Appender, host: Host) -> None:
         self.folder, self.index, self.host = folder, index, host
         self.removed_bytes = 0
         self.lock = threading.RLock()
         """Held to renew, adopt, remove or cut off records. The order is: block locks, `Appender.lock`, this."""
+        self.removals = Removals(folder, index, appender, self.lock)
 
     def _load(self, block: Multihash, place: Place, check: Check) -> memoryview | None:
-        """Return the block at this place, or None if its record was removed or is gone."""
+        """Return the block at this place, or None if its record was removed or is gone.
+
+        With `Check.HEADER`, a block that is not small is returned empty.
+        """
+        length = record_bytes(block, place.size if _is_read_whole(place, check) else 0)
         try:
-            record = self.folder.read(place.pack, place.offset, record_bytes(block, place.size), check is Check.DEVICE)
+            record = self.folder.read(place.pack, place.offset, length, check is Check.DEVICE)
+            if not _is_read_whole(place, check) and (self.folder.size(place.pack) or 0) < end_of(block, place):
+                return None
         except OSError as error:
             if error.errno in RESOURCE_ERRNOS:
                 raise
@@ -93,18 +103,20 @@ class Records:
             except _Damaged as damage:
                 raise self._give_up(block, place, damage) from None
 
-    def intact(self, blocks: Collection[Multihash]) -> set[Multihash]:
-        """Return the blocks whose records are intact on the device. Neighbours share a read."""
-        found = set()
-        for run in _runs(sorted((place, it) for it in blocks if (place := self.index.place(it)))):
+    def intact(self, blocks: Collection[Multihash], check: Check = Check.DEVICE) -> set[Multihash]:
+        """Return the blocks whose records pass the check. Neighbours share a read."""
+        found, from_device = set(), check is Check.DEVICE
+        records = sorted((place, it) for it in blocks if (place := self.index.place(it)))
+        whole = [it for it in records if _is_read_whole(it[0], check)]
+        for run in _runs(whole, MAX_GAP_BYTES if from_device else MAX_CACHED_GAP_BYTES):
             (pack, start, _), (last, block) = run[0][0], run[-1]
             with contextlib.suppress(OSError, _Damaged):
-                data = self.folder.read(pack, start, _end(last, block) - start, from_device=True)
+                data = self.folder.read(pack, start, end_of(block, last) - start, from_device)
                 for place, block in run:
-                    record = data[place.offset - start : _end(place, block) - start]
-                    if _content(record, block, place, Check.HASH) is not None:
+                    record = data[place.offset - start : end_of(block, place) - start]
+                    if _content(record, block, place, check) is not None:
                         found.add(block)
-        return found.union(it for it in blocks if it not in found and self.probe(it, Check.DEVICE) is not None)
+        return found.union(it for _, it in records if it not in found and self.probe(it, check) is not None)
 
     def probe(self, block: Multihash, check: Check = Check.HEADER) -> memoryview | None:
         """Like `read`, but a damaged record counts as absent."""
@@ -139,14 +151,20 @@ class Records:
                 self.index.note_loss(block)
 
     def _mark(self, block: Multihash, place: Place) -> None:
-        self.folder.mark(place.pack, place.offset, pack_format.removal_mark(block, place))
+        self.removals.mark(place, pack_format.removal_mark(block, place))
 
-    def renew(self, block: Multihash) -> bool:
-        """Reset the age of a block, so that no earlier token removes it. Returns False if it has no entry."""
-        if not self.index.place(block):
-            return False
+    def retire(self, block: Multihash, place: Place) -> None:
+        """Remove a record if its block has another one, which the caller has verified."""
         with self.lock:
-            return self.index.renew(block)
+            if self.index.place(block) not in (None, place):
+                self._mark(block, place)
+
+    def renew(self, blocks: Iterable[Multihash]) -> list[Multihash]:
+        """Reset the age of blocks, so that no earlier token removes them. Returns those that have an entry."""
+        if not (packed := list(filter(self.index.place, blocks))):
+            return []
+        with self.lock:
+            return self.index.renew(packed)
 
     def remove(self, block: Multihash, token: int) -> bool | None:
         """Remove a block if its lease is `token`. Returns None if it is not packed.
@@ -179,7 +197,7 @@ class Records:
                 self.index.doubt(place.pack)  # which also keeps compaction from cutting it off
                 return
             if old is not None and self._is_intact(block, old):
-                self.index.renew(block)
+                self.index.renew([block])
                 if not self.host.is_read_only:
                     with contextlib.suppress(OSError):  # a second record does no harm
                         self._mark(block, place)
@@ -199,27 +217,28 @@ class Records:
             return False
 
 
+def _is_read_whole(place: Place, check: Check) -> bool:
+    return check > Check.HEADER or place.size <= MAX_SMALL_BYTES
+
+
 def _content(record: bytes, block: Multihash, place: Place, check: Check) -> memoryview | None:
-    if len(record) < (length := record_bytes(block, place.size)) or pack_format.is_removed(record, block, place):
+    length = record_bytes(block, place.size if _is_read_whole(place, check) else 0)
+    if len(record) < length or pack_format.is_removed(record, block, place):
         return None
     if not pack_format.has_header(record, block, place):
         raise _Damaged("its header is damaged")
-    data = memoryview(record)[length - place.size :]
+    data = memoryview(record)[record_bytes(block, 0) :]
     if check >= Check.HASH and not matches(block, data):
         raise _Damaged("its content does not match its hash", bytes(data))
     return data
 
 
-def _end(place: Place, block: Multihash) -> int:
-    return place.offset + record_bytes(block, place.size)
-
-
-def _runs(records: list[tuple[Place, Multihash]]) -> Iterator[list[tuple[Place, Multihash]]]:
+def _runs(records: list[tuple[Place, Multihash]], max_gap_bytes: int) -> Iterator[list[tuple[Place, Multihash]]]:
     """Divide sorted records into those that are worth reading together."""
     run: list[tuple[Place, Multihash]] = []
     for place, block in records:
         if run and (
-            place.pack != run[0][0].pack or place.offset - _end(*run[-1]) > MAX_GAP_BYTES
+            place.pack != run[0][0].pack or place.offset - end_of(*run[-1][::-1]) > max_gap_bytes
             or place.offset - run[0][0].offset > pack_format.WINDOW_BYTES
         ):
             yield run

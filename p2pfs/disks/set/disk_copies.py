@@ -8,12 +8,14 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
+import itertools
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from operator import methodcaller
 from typing import NamedTuple, TypeVar
 
 from p2pfs import errors, metrics
+from p2pfs.base.batched import batched
 from p2pfs.disks.blocks.direct_io import AlignedCopies, SpareBuffers
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.blocks.store_interface import BlockStat, PutResult
@@ -73,19 +75,22 @@ def stat_on(disk: Disk, block: Multihash) -> BlockStat | None:
 
 def stat_all_on(disk: Disk, blocks: Collection[Multihash]) -> dict[Multihash, BlockStat]:
     """Like `stat_on`, for a few blocks. Those that are absent are left out."""
-    packed = _for_packed(disk, blocks, DiskStore.stat_block) if disk.is_readable else {}
+    def stat_each(store: DiskStore, packed: list[Multihash]) -> dict[Multihash, BlockStat | None]:
+        return {block: store.stat_block(block) for block in packed}
+
+    packed = _for_packed(disk, blocks, stat_each) if disk.is_readable else {}
     return {block: info for block in blocks if (info := packed.get(block) or stat_on(disk, block))}
 
 
 def _for_packed(
-    disk: Disk, blocks: Collection[Multihash], call: Callable[[DiskStore, Multihash], T]
+    disk: Disk, blocks: Collection[Multihash], call: Callable[[DiskStore, list[Multihash]], dict[Multihash, T]]
 ) -> dict[Multihash, T]:
     """Packed blocks share a job. Files do not, or a busy hard disk would seem to hang."""
     if (store := disk.store) is None or not store.index.packs.states:
         return {}
     store.index.prefetch(blocks)
     disks = [disk] if (packed := list(filter(store.index.place, blocks))) else []
-    return on_each(disks, lambda it: {block: call(it, block) for block in packed}).get(disk, {})
+    return on_each(disks, lambda it: call(it, packed)).get(disk, {})
 
 
 # --- reads -------------------------------------------------------------------------------------------
@@ -111,11 +116,21 @@ def _read_intact(disk: Disk, block: Multihash, read: Read = DiskStore.read) -> b
     return None
 
 
-def _read_all_intact(disk: Disk, blocks: Collection[Multihash]) -> dict[Multihash, bytes]:
+def read_all_intact(disk: Disk, blocks: Collection[Multihash]) -> dict[Multihash, bytes | memoryview]:
     """Like `_read_intact`, for a few blocks. Those that are absent or corrupt are left out."""
-    packed = _for_packed(disk, blocks, lambda store, block: store.packs.read_intact(block))
+    packed = _for_packed(disk, blocks, lambda store, packed: store.packs.read_intact(packed))
     contents = {block: packed.get(block) or _read_intact(disk, block) for block in blocks}
-    return {block: bytes(data) for block, data in contents.items() if data is not None}
+    return {block: data for block, data in contents.items() if data is not None}
+
+
+def present_on(disk: Disk, blocks: Sequence[Multihash], renew: bool) -> list[Multihash]:
+    """Return the blocks that the disk has. Once it fails or stalls, it has no more."""
+    found: list[Multihash] = []
+    for batch in batched(blocks, RECORDS_PER_JOB):
+        if not (answers := on_each([disk], methodcaller("have", batch, renew))):
+            break
+        found += itertools.compress(batch, answers[disk])
+    return found
 
 
 def confirm_on(disk: Disk, blocks: Collection[Multihash]) -> set[Multihash]:
@@ -215,10 +230,10 @@ def copy_blocks(copies: Collection[Copy]) -> dict[Multihash, dict[Disk, int]]:
 
     A disk writes its blocks in one job.
     """
-    contents: dict[Multihash, bytes] = {}
+    contents: dict[Multihash, bytes | memoryview] = {}
     for disk in sorted(dict.fromkeys(disk for it in copies for disk in it.holders), key=lambda it: not it.is_readable):
         lacking = [it.block for it in copies if it.targets and disk in it.holders and it.block not in contents]
-        contents |= _read_all_intact(disk, lacking)
+        contents |= read_all_intact(disk, lacking)
     return copy_contents(copies, contents)
 
 

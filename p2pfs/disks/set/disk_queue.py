@@ -18,6 +18,8 @@ MAX_THREADS = 72
 IDLE_S = 30.0
 SPARE_THREADS = 2
 """Enough for a check of the disk. Other threads end when they have not been needed for IDLE_S."""
+SPARE_IDLE_S = 90.0
+"""The spare threads outlast the pause between two checks of an idle disk."""
 POLL_S = 0.1
 BUSY_TIMEOUTS = 4
 """A job that waits behind others, which do finish, may take this many timeouts."""
@@ -143,7 +145,8 @@ class DiskQueue:
             # The threads take turns, so the regular checks alone would keep dozens from ever timing out.
             if self._threads <= SPARE_THREADS or time.monotonic() - self._crowded_at < IDLE_S:
                 self._idle += 1
-                self._changed.wait_for(lambda: self._pending, IDLE_S)
+                idle_s = IDLE_S if self._threads > SPARE_THREADS else SPARE_IDLE_S
+                self._changed.wait_for(lambda: self._pending, idle_s)
                 self._idle -= 1
             if not self._pending:
                 self._threads -= 1

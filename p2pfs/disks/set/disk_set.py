@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.disks import layout
 from p2pfs.disks.blocks.disk_store import DiskStore
-from p2pfs.disks.datadir import WITH_DISKS, WITH_PACKS, has_feature, upgrade_format
-from p2pfs.disks.disk_report import Fill
+from p2pfs.disks.datadir import WITH_DISKS, Packing, has_feature, upgrade_format
+from p2pfs.disks.fill_level import Fill
 from p2pfs.disks.set.disk_queue import DiskStalled, Job
 from p2pfs.disks.set.disk_sleep import DiskSleep
 from p2pfs.disks.set.failing_disks import FailingDisks
@@ -56,12 +56,15 @@ class DiskStatus(NamedTuple):
 class DiskSet:
     """All disks of a node. Thread-safe. Methods that do I/O wait for a disk only until its timeout."""
 
-    def __init__(self, data_dir: str, store: DiskStore, node_id: str, is_direct: bool = True) -> None:
+    def __init__(
+        self, data_dir: str, store: DiskStore, node_id: str, is_direct: bool = True,
+        copies: Callable[[int], Copies] = lambda shard: Copies(),
+    ) -> None:
         """`store` is the open store in `data_dir`. Raises Refused if a newer version wrote the list of disks."""
         data_dir = os.path.abspath(data_dir)
         self.registry = Registry(data_dir, node_id)
-        store.is_packing = has_feature(data_dir, WITH_PACKS)
-        self.copies: Callable[[int], Copies] = lambda shard: Copies()
+        store.packs.packing = Packing.of(data_dir)
+        self.copies = copies
         """Returns the copies for a shard. Any thread may call it."""
         self.sleep = DiskSleep()
         self.failing = FailingDisks(data_dir)
@@ -74,6 +77,8 @@ class DiskSet:
         self._limits: tuple[int | None, int] = (None, 0)
         self._placement = Placement(())
         self._is_configured = False
+        self._idle_check: Job[None] | None = None
+        self._conditions: list[object] = []
 
     @property
     def sole(self) -> DiskStore | None:
@@ -152,16 +157,40 @@ class DiskSet:
             _wait({disk: disk.check(adopt=True) for disk in self.disks if not disk.id}, timeout_s)
 
     def check(self) -> None:
-        """Start a check of each disk, without waiting for it or waking it. Call this every few seconds."""
+        """Start a check of each disk, without waiting for it or waking it."""
         for disk in self.disks:
             if disk.is_resting:
-                disk.check_mount()
+                disk.queue.submit(disk.check_mount)
             else:
                 disk.check()
         for disk in self._closing:
             if not disk.is_closed:
                 disk.check()
         self.refresh()
+
+    def watch(self, is_idle: bool) -> bool:
+        """Start the checks that are due, and return whether the last ones may have found something. Call it often.
+
+        While the node `is_idle` and all is well, one thread looks at all disks, since waking a thread costs more than
+        that. If it hangs, the disks' own checks show which one is the cause.
+        """
+        before, self._conditions = self._conditions, [disk.condition for disk in self.disks]
+        has_fault = any(disk.fault or disk.stalled_s for disk in self.disks)
+        self._conditions.append(has_fault)
+        last, is_closing = self._idle_check, not all(disk.is_closed for disk in self._closing)
+        if last is not None and last.is_done:
+            self._idle_check = None
+            with contextlib.suppress(DiskStalled, errors.Busy):
+                last.result()  # raises what nobody expected
+        if is_idle and not (has_fault or is_closing or self._idle_check):
+            self._idle_check = self.data_dir.queue.submit(self._check_changed, is_long=True)
+        else:
+            self.check()
+        return has_fault or self._conditions != before
+
+    def _check_changed(self) -> None:
+        for disk in self.disks:
+            disk.check_if_changed()
 
     def failing_reasons(self) -> dict[str, str]:
         """Count the damage that was found since the last call, and return why disks are failing, by id. Does no I/O."""
@@ -299,17 +328,18 @@ class DiskSet:
     # --- operator actions ----------------------------------------------------------------------------
 
     def allow_packs(self) -> None:
-        """Change to the format with packs. Each disk follows once its marker says so. Raises NoSpace, Busy, Refused."""
-        upgrade_format(self.data_dir.path, WITH_PACKS)
+        """Change to the latest format. Each disk follows once its marker says so. Raises NoSpace, Busy, Refused."""
+        for feature in Packing.ALL.features:
+            upgrade_format(self.data_dir.path, feature)
         assert self.data_dir.store is not None
-        self.registry.has_packs = self.data_dir.store.is_packing = True
+        self.registry.packing = self.data_dir.store.packs.packing = Packing.ALL
         self.sleep.note_use()
         for _ in range(2):  # the first check may have begun earlier
             _wait({disk: disk.check() for disk in self.readable() if not disk.is_sole}, self.data_dir.queue.timeout_s)
 
     def without_packs(self) -> list[str]:
-        """Return the paths of the disks that take blocks, and give each small one a file."""
-        return [disk.path for disk in self.disks if disk.is_writable and (store := disk.store) and not store.is_packing]
+        """Return the paths of the disks that take blocks, and give a file to some that they could pack."""
+        return [it.path for it in self.disks if it.is_writable and (store := it.store) and store.packs.is_held_back]
 
     def drain(self, name: str, cancel: bool = False) -> DiskRecord:
         """Move all blocks off a disk, or use it again, even after `forget`. Raises NotFound, Refused, NoSpace."""

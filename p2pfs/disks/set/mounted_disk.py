@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import itertools
+import math
 import os
 import threading
 import time
@@ -15,8 +16,8 @@ from p2pfs import errors
 from p2pfs.disks import layout
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.blocks.mount_check import MountCheck
-from p2pfs.disks.datadir import RESOURCE_ERRNOS, WITH_DISKS, has_feature, make_folder
-from p2pfs.disks.disk_report import Fill
+from p2pfs.disks.datadir import RESOURCE_ERRNOS, WITH_DISKS, has_feature, make_folder, read_file
+from p2pfs.disks.fill_level import Fill
 from p2pfs.disks.set import registry
 from p2pfs.disks.set.disk_identity import (
     Directory,
@@ -36,6 +37,8 @@ HUNG_S = 50.0
 """After a stall of this length, the disk's blocks count as lost and are replaced."""
 RECOUNT_RETRY_S = 60.0
 SHARD_FOLDERS_TTL_S = 1.0
+FREE_STEPS = 256
+"""An idle disk is checked when its free space has changed by about one part in this many."""
 READ_ONLY = os.strerror(errno.EROFS).lower()
 _STARTING = "it is being opened"
 _UNMOUNTED = "it is not mounted any more"
@@ -55,7 +58,9 @@ class DiskContext(NamedTuple):
 
 
 class Disk:
-    """A configured directory, and the disk in it, if any. All I/O runs in `queue`; attributes may be read anywhere."""
+    """A configured directory, and the disk in it, if any. Its I/O runs in `queue`; attributes may be read anywhere."""
+
+    _marker_file = registry.MARKER_FILES[0]
 
     def __init__(self, path: str, context: DiskContext, timeout_s: float) -> None:
         self.path = path
@@ -85,6 +90,8 @@ class Disk:
         self._calls = 0
         """The running calls to `store`."""
         self._check: Job[None] | None = None
+        self._appearance: object = None
+        """That of the disk just before the last check began, if `check_if_changed` began it."""
         self._recount: Job[None] | None = None
         self._recount_at = 0.0
         self._is_retired = False
@@ -211,17 +218,47 @@ class Disk:
     def check(self, adopt: bool = False) -> Job[None]:
         """Start a check, unless one is running. With `adopt`, start one in any case, and make a blank directory a disk.
         """
-        if adopt or self._check is None or self._check.is_done:
+        self._appearance = None
+        if adopt or not self._is_checking:
             self._check = self.queue.submit(lambda: self._run_check(adopt), is_long=True)
+        assert self._check is not None
         return self._check
 
-    def check_mount(self) -> None:
-        """Start to check only that it is mounted. Its directory is open, so the kernel answers from memory."""
-        def run() -> None:
-            if (store := self.store) is not None and not store.is_mounted:
-                self.fault = _UNMOUNTED
+    @property
+    def _is_checking(self) -> bool:
+        return self._check is not None and not self._check.is_done
 
-        self.queue.submit(run)
+    def check_mount(self) -> None:
+        """Check only that it is mounted, in this thread. Its directory is open, so the kernel answers from memory."""
+        if (store := self.store) is not None and not store.is_mounted:
+            self.fault = _UNMOUNTED
+
+    def check_if_changed(self) -> None:
+        """Start a check if it may find something. This takes a few system calls in the caller's thread."""
+        if self.is_resting:
+            self.check_mount()
+        elif not self._is_checking:
+            store, appearance = self.store, None
+            with contextlib.suppress(OSError):  # the check names the fault
+                appearance = None if store is None else self._read_appearance(store)
+            if store is None or not appearance or appearance != self._appearance or store.is_check_due:
+                self.check()
+                self._appearance = appearance
+
+    def _read_appearance(self, store: DiskStore) -> object:
+        """Return a value that changes with all that a check reads from the kernel's caches."""
+        stats = os.statvfs(self.path)
+        free = [int(FREE_STEPS * math.log1p(it)) for it in (stats.f_bavail, stats.f_favail)]
+        marker = read_file(os.path.join(self.path, self._marker_file), registry.MAX_FILE_BYTES)
+        has_blocks = os.path.isdir(os.path.join(self.path, layout.BLOCKS))
+        return store.is_mounted, stats.f_flag, stats.f_blocks, free, marker, has_blocks
+
+    @property
+    def condition(self) -> object:
+        """A value that changes when a check finds something on which a worker may have to act. Does no I/O."""
+        fill, index = self.fill, store.index if (store := self.store) else None
+        findings = None if index is None else (len(index.lost_shards), len(index.packs.doubted))
+        return self.id, self.rebuilds, self.mode, fill.is_full, fill.is_short, fill.pressure(), findings
 
     def _run_check(self, may_adopt: bool) -> None:
         with self._checking:
@@ -283,9 +320,9 @@ class Disk:
         self.fault = fault
         if not fault:
             with contextlib.suppress(errors.P2pfsError):  # a full disk keeps its previous marker
-                has_packs = self._context.registry.has_packs
+                packing = self._context.registry.packing
                 self._update_marker()
-                store.is_packing |= has_packs
+                store.packs.packing = max(store.packs.packing, packing)
         is_counted = store.check_index() and store.usage().is_exact
         if not is_counted and time.monotonic() >= self._recount_at:
             self.start_recount()
@@ -337,7 +374,8 @@ class Disk:
                 index_path=os.path.join(folder, f"{id}.sqlite"), is_read_only=self._is_open_read_only,
                 scratch=os.path.join(context.data_dir, layout.TEMP, layout.TEMP_FOLDERS[0]),
             )
-            self.store.is_packing = bool((marker := self._step(self._directory.read_marker)) and marker.has_packs)
+            if marker := self._step(self._directory.read_marker):
+                self.store.packs.packing = marker.packing
             self._directory.check_mounted()
         except BaseException:
             self._release(is_clean=False)
@@ -438,6 +476,8 @@ def _is_read_only(path: str) -> bool:
 
 class DataDirDisk(Disk):
     """The blocks in `data_dir`. They move to the other disks unless `data_dir` is listed too."""
+
+    _marker_file = registry.LIST_FILE
 
     def __init__(self, store: DiskStore, context: DiskContext, is_sole: bool) -> None:
         super().__init__(context.data_dir, context._replace(sleep=DiskSleep()), 0.0)  # it never sleeps

@@ -20,11 +20,20 @@ from p2pfs.disks.age_clock import stamp_ns
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.blocks.reflink import Clone
 from p2pfs.disks.blocks.store_interface import BlockStat, PutResult, Usage, check_buffer, invalid_puts
-from p2pfs.disks.disk_report import NO_WRITABLE_DISK
+from p2pfs.disks.fill_level import NO_WRITABLE_DISK
 from p2pfs.disks.index.dirty_blocks import DirtyBlocks
 from p2pfs.disks.packs.pack_check import Checked
-from p2pfs.disks.set.disk_copies import CopyWrite, Read, content_on, held_by, indexed_on, occupied_on, write_copies
-from p2pfs.disks.set.disk_queue import DiskStalled, Job
+from p2pfs.disks.set.disk_copies import (
+    CopyWrite,
+    Read,
+    content_on,
+    held_by,
+    indexed_on,
+    occupied_on,
+    present_on,
+    write_copies,
+)
+from p2pfs.disks.set.disk_queue import DiskStalled
 from p2pfs.disks.set.disk_set import DiskSet
 from p2pfs.disks.set.mounted_disk import Disk, on_each
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
@@ -88,6 +97,19 @@ class MultiDiskStore:
                 return True
         return False
 
+    def have(self, blocks: Sequence[Multihash], renew: bool = False) -> list[bool]:
+        """See `BlockStore.have`. A block that is not packed on each disk where it is expected takes `has`."""
+        self.prefetch(blocks)
+        expected: dict[Disk, list[Multihash]] = collections.defaultdict(list)
+        for block in blocks:
+            for disk in self._likely(block):
+                expected[disk].append(block)
+        found = set[Multihash]().union(*expected.values())
+        for disk, wanted in expected.items():
+            packed = list(filter(store.index.place, wanted)) if (store := disk.store) else []
+            found -= set(wanted).difference(present_on(disk, packed, renew))
+        return [block in found or self.has(block, renew) for block in blocks]
+
     def search(self, block: Multihash) -> bool:
         """Like `has`, but also look on disks where the block is not expected. If it is found, `read` finds it too."""
         disks = self._disks.readable()
@@ -130,27 +152,35 @@ class MultiDiskStore:
                 store.prefetch([it for it, targets in absent.items() if disk in targets], is_final)
 
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
-        """See `BlockStore.read_many`. Each block has a job, so that a busy hard disk does not seem to hang."""
-        def begin(block: Multihash, into: memoryview) -> Job[list[int | errors.P2pfsError]] | errors.P2pfsError:
-            listed = self._in_reading_order(block, self._listed(block, readable))
-            if not listed or listed[0].queue.stalled_s:
-                return errors.Busy("a disk does not respond") if listed else _not_found(block)
-            return listed[0].submit(lambda store: store.read_many([(block, into)]))
+        """See `BlockStore.read_many`. A disk reads its packed blocks in one job, so that neighbours share a seek.
 
+        Each file has a job of its own, or a busy hard disk would seem to hang.
+        """
         if sole := self._disks.sole:
             return sole.read_many(slots)
         readable = self._disks.readable()
         self.prefetch([block for block, _ in slots])
+        outcomes: dict[int, int | errors.P2pfsError] = {}
+        batches: dict[tuple[Disk, int | None], list[int]] = collections.defaultdict(list)
+        for number, (block, _) in enumerate(slots):
+            listed = self._in_reading_order(block, self._listed(block, readable))
+            if not listed or listed[0].queue.stalled_s:
+                outcomes[number] = errors.Busy("a disk does not respond") if listed else _not_found(block)
+            else:
+                is_packed = (store := listed[0].store) and store.index.place(block)
+                batches[listed[0], None if is_packed else number].append(number)
         try:
-            jobs = [begin(*it) for it in slots]
+            jobs = [
+                disk.submit(methodcaller("read_many", [slots[it] for it in batch]))
+                for (disk, _), batch in batches.items()
+            ]
         except errors.Busy:  # no thread, while earlier jobs may be running
             raise DiskStalled from None
-        outcomes = [it.result()[0] if isinstance(it, Job) else it for it in jobs]
-        # Another disk may have a block that its first one has lost.
-        return [
-            errors.Refused(str(it)) if isinstance(it, errors.NotFound) and it is not job else it
-            for job, it in zip(jobs, outcomes, strict=True)
-        ]
+        for job, batch in zip(jobs, batches.values(), strict=True):
+            for number, it in zip(batch, job.result(), strict=True):
+                # Another disk may have a block that its first one has lost.
+                outcomes[number] = errors.Refused(str(it)) if isinstance(it, errors.NotFound) else it
+        return [outcomes[it] for it in range(len(slots))]
 
     def _in_reading_order(self, block: Multihash, disks: list[Disk]) -> list[Disk]:
         targets = self._targets(block) if len(disks) > 1 else []
@@ -379,7 +409,12 @@ class MultiDiskStore:
     @property
     def has_losses(self) -> bool:
         """Whether `lost_shards` has any, or will have."""
-        return bool(self.lost_shards) or any(store.index.lost_shards for store in self._stores())
+        return bool(self.lost_shards) or self.has_new_losses
+
+    @property
+    def has_new_losses(self) -> bool:
+        """Whether `take_changed_shards` has losses to return."""
+        return any(store.index.lost_shards for store in self._stores())
 
     def check_index(self) -> bool:
         """See `BlockStore.check_index`. The check of a disk includes its index, but a sole disk has no such check."""

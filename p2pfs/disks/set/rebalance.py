@@ -5,17 +5,13 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
-import itertools
 import logging
 from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
-from p2pfs import errors
 from p2pfs.disks.blocks.store_interface import BlockStat
 from p2pfs.disks.index.dirty_blocks import DirtyBlocks, Scope
 from p2pfs.disks.index.live_block import Proposal
-from p2pfs.disks.index.places import PackId
-from p2pfs.disks.packs.pack_check import Checked
 from p2pfs.disks.set.disk_copies import (
     Copy,
     copy_blocks,
@@ -44,11 +40,6 @@ Among = int | Collection[Multihash]
 """A shard, or some blocks of any shards."""
 Held = Callable[[Disk], set[Multihash]]
 Filter = Callable[[Collection[Multihash], Container[Multihash]], Collection[Multihash]]
-
-WINDOWS_PER_STEP = 4
-MIN_MOVES = 64
-BLOCKS_PER_SEEK = 30
-"""About how many records can be read and planned in the time of one seek."""
 
 
 class Needs(Protocol):
@@ -177,7 +168,7 @@ class Rebalancer:
             self._first_disks[shard] = self._disks.ranked(shard)[: self._disks.copies(shard).target]
         return [it for it in blocks if any(it not in held.get(disk, ()) for disk in self._first_disks[shard_of(it)])]
 
-    def copy(self, moves: list[Move], contents: Mapping[Multihash, memoryview]) -> int:
+    def copy(self, moves: list[Move], contents: Mapping[Multihash, bytes | memoryview]) -> int:
         """Make only the new copies of these moves, from verified contents. Returns the bytes written."""
         targets = {it: self._candidates(it, it.holders)[: it.copies] for it in reversed(moves)}
         copies = [Copy(it.block, (), [disk for disk in to if disk not in it.holders]) for it, to in targets.items()]
@@ -196,15 +187,15 @@ class Rebalancer:
                 out_of_place.update(() if all(disk.is_writable for disk in available) else blocks)
                 continue
             move = Move(blocks[0], disks, wanted)
-            is_regular = {*ranked[:wanted]} == removable and len(available) >= wanted
-            if is_regular and not self._improves(move, removable):
+            is_on_first_disks = {*ranked[:wanted]} == removable and len(available) >= wanted
+            if is_on_first_disks and not self._improves(move, removable):
                 continue
             replicas = replicated(blocks, exceptions)
             if replicas:
                 moves += [move._replace(block=it) for it in replicas] if self._improves(move, removable) else []
                 short += len(replicas) * (len(available) < wanted)
                 single += len(replicas) * (len(available) == 1 < wanted)
-                out_of_place.update(() if is_regular else replicas)
+                out_of_place.update(() if is_on_first_disks else replicas)
                 everywhere.update(replicas if {*ranked} == removable and len(ranked) < wanted else ())
             if unpinned := set(blocks).difference(replicas):
                 has_unpinned = True
@@ -302,48 +293,6 @@ class Rebalancer:
                         log.info("the disk %s is drained, and can be removed", disk.path)
 
 
-def is_worth_walking(disks: DiskSet, moves: Sequence[Move], share: float) -> bool:
-    """Return whether to read all packs, if these moves are this share of those to come."""
-    sample = moves[:: 1 + len(moves) // 256]
-    packed = sum(bool((store := it.holders[0].store) and store.index.place(it.block)) for it in sample)
-    stored = sum(store.usage().blocks for disk in disks.readable() if (store := disk.store))
-    return packed * len(moves) / max(1, len(sample)) >= max(MIN_MOVES, stored * share / BLOCKS_PER_SEEK)
-
-
 def repairs(moves: Sequence[Move]) -> list[Move]:
     """Return the moves of blocks that lack a copy. They must not wait for a drain or for removals."""
     return [it for it in moves if sum(disk.is_readable for disk in it.holders) < it.copies]
-
-
-class PackWalk:
-    """One pass in order over the packs that exist now, for a repair or a drain that would otherwise seek each block.
-
-    It only saves seeks, so it skips whatever fails.
-    """
-
-    def __init__(self, disks: DiskSet, rebalancer: Rebalancer, sample: Sequence[Move], only_copies: bool) -> None:
-        """A walk that `only_copies` leaves the old copies to a second one, since removing them takes far longer."""
-        self.rebalancer, self.only_copies = rebalancer, only_copies
-        stores = {disk: store for disk in disks.readable() if (store := disk.store)}
-        sources = set() if repairs(sample) else {disk for it in sample for disk in it.holders}
-        leaving = [disk for disk in stores if disk in sources and not disk.is_writable and not disk.fault]
-        packs = {(it, id): stores[it].index.packs[id] for it in leaving or stores for id in stores[it].packs.ids()}
-        self._total_bytes = self._left_bytes = max(1, sum(it.size for it in packs.values()))
-        self._steps = (step for it in packs for step in _read(*it))
-
-    @property
-    def share_left(self) -> float:
-        """How much of it is still to do, from 0 to 1."""
-        return self._left_bytes / self._total_bytes
-
-    def step(self) -> tuple[list[Move], dict[Multihash, memoryview]]:
-        """Read the next records. Return their moves, and their contents. Blocks."""
-        windows = list(itertools.islice(self._steps, WINDOWS_PER_STEP))
-        self._left_bytes = max(1, self._left_bytes - sum(it.read_bytes for it in windows)) if windows else 0
-        contents = {block: data for it in windows for block, data in it.intact.items()}
-        return self.rebalancer.moves_of(self.rebalancer.lacking(contents) if self.only_copies else contents), contents
-
-
-def _read(disk: Disk, pack: PackId) -> Iterator[Checked]:
-    with contextlib.suppress(errors.P2pfsError):
-        yield from disk.steps(lambda store: store.packs.read_through([pack]))

@@ -14,21 +14,11 @@ import threading
 from typing import Any, NamedTuple
 
 from p2pfs import errors
-from p2pfs.disks.datadir import (
-    WITH_DISKS,
-    WITH_PACKS,
-    has_feature,
-    read_copies,
-    read_file,
-    upgrade_format,
-    write_copies,
-)
+from p2pfs.disks.datadir import WITH_DISKS, Packing, read_copies, read_file, upgrade_format, write_copies
 from p2pfs.disks.json_checksum import add_checksum, has_valid_checksum
 
 log = logging.getLogger(__name__)
 
-VERSION, VERSION_WITH_PACKS = 1, 2
-"""They differ only in the number, by which older nodes refuse a disk whose packs they would not see."""
 LIST_FILE = "disks.json"
 MARKER_FILES = ("disk.json", "disk.copy")
 MAX_FILE_BYTES = 1024 * 1024
@@ -58,12 +48,13 @@ class DiskList(NamedTuple):
     records: list[DiskRecord]
     mount_points: dict[str, str]
     """For each path at which a disk was seen, the mount point that contained it."""
-    has_packs: bool = False
+    packing: Packing = Packing.NONE
+    """It is the file's version, by which older nodes refuse a disk whose packs they would misread."""
 
     def encode(self) -> bytes:
         """Return the file's content."""
         fields = self._asdict() | {"records": [it._asdict() for it in self.records]}
-        version = VERSION_WITH_PACKS if fields.pop("has_packs") else VERSION
+        version = fields.pop("packing")
         return add_checksum(json.dumps({"version": version, **fields}).encode()) + b"\n"
 
 
@@ -73,11 +64,11 @@ def _parse(data: bytes) -> DiskList:
         raise ValueError("its checksum does not match")
     try:
         fields: dict[str, Any] = json.loads(data)
-        if fields["version"] not in (VERSION, VERSION_WITH_PACKS):
+        if fields["version"] not in list(Packing):
             raise errors.Refused(f"it was written by a newer p2pfs (disk format {fields['version']})")
         records = [DiskRecord(**it) for it in fields["records"]]
-        has_packs = fields["version"] == VERSION_WITH_PACKS
-        return DiskList(fields["node"], fields["disk"], records, dict(fields["mount_points"]), has_packs)
+        packing = Packing(fields["version"])
+        return DiskList(fields["node"], fields["disk"], records, dict(fields["mount_points"]), packing)
     except (KeyError, TypeError) as error:
         raise ValueError(f"invalid field: {error}") from None
 
@@ -131,8 +122,8 @@ class Registry:
         self.node_id = node_id
         self.records: dict[str, DiskRecord] = {}
         self.mount_points: dict[str, str] = {}
-        self.has_packs = has_feature(data_dir, WITH_PACKS)
-        """Whether the node has given up the way back to versions without packs."""
+        self.packing = Packing.of(data_dir)
+        """How far the node has given up the way back to older versions."""
         self._data_dir = data_dir
         self._path = os.path.join(data_dir, LIST_FILE)
         self._lock = threading.RLock()
@@ -149,7 +140,7 @@ class Registry:
             for record in other.records:
                 records[record.id] = max(records.get(record.id, record), record, key=lambda it: it.revision)
             self.records, self.mount_points = records, other.mount_points | self.mount_points
-            self.has_packs |= other.has_packs
+            self.packing = max(self.packing, other.packing)
 
     def update(self, id: str, mounted_at: str | None = None, **changes: Any) -> None:
         """Add or change a record, and save the list. Raises NoSpace, Busy, Refused; the change then lives in memory."""
@@ -165,8 +156,8 @@ class Registry:
     def save(self) -> None:
         """Write the list into `data_dir` if it differs from the file. Raises NoSpace, Busy, Refused."""
         with self._lock:
-            if self.has_packs:
-                upgrade_format(self._data_dir, WITH_PACKS)
+            for feature in self.packing.features:
+                upgrade_format(self._data_dir, feature)
             if self.records:
                 upgrade_format(self._data_dir, WITH_DISKS)
                 write_copies(self._data_dir, [LIST_FILE], self.marker("").encode(), if_different=True)
@@ -174,4 +165,4 @@ class Registry:
     def marker(self, disk_id: str) -> DiskList:
         """Return the current marker for a disk."""
         mount_points = dict(sorted(self.mount_points.items()))
-        return DiskList(self.node_id, disk_id, sorted(self.records.values()), mount_points, self.has_packs)
+        return DiskList(self.node_id, disk_id, sorted(self.records.values()), mount_points, self.packing)

@@ -2,7 +2,8 @@
 
 A *group* is those blocks, in the stripe's order. Each chooses the first disk of its shard's order among those that the
 earlier ones have used least, as `content/stripes/rules/placement.py` does with members. Only the set of these disks
-matters afterwards: a block that is on one of them stays there.
+matters afterwards: a block that is on one of them stays there. So the groups that are written together are dealt out
+in the same order, which gives some disks their leaves and others their parity. A read then has no parity to pass over.
 """
 
 from __future__ import annotations
@@ -20,13 +21,20 @@ from p2pfs.disks.blocks.direct_io import SpareBuffers
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.blocks.store_interface import invalid_puts
 from p2pfs.disks.index.live_block import Proposal
-from p2pfs.disks.set.disk_copies import Copy, CopyWrite, copy_blocks, held_by, stat_on, surplus_of, write_copies
+from p2pfs.disks.set.disk_copies import (
+    Copy,
+    CopyWrite,
+    copy_blocks,
+    held_by,
+    present_on,
+    stat_on,
+    surplus_of,
+    write_copies,
+)
 from p2pfs.disks.set.disk_set import DiskSet
-from p2pfs.disks.set.mounted_disk import DATA_DIR_ID, Disk, on_each
+from p2pfs.disks.set.mounted_disk import DATA_DIR_ID, Disk
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 
-LOOKUPS_PER_JOB = 64
-"""File lookups per disk job: few enough that a hard disk finishes them within `disk_timeout`."""
 Holders = Mapping[Multihash, Collection[Disk]]
 
 
@@ -36,6 +44,8 @@ class StripeBlock(NamedTuple):
     block: Multihash
     data: memoryview
     earlier: Sequence[Multihash] = ()
+    is_last: bool = False
+    """Whether it is known that the member gets no later one."""
 
 
 class Placed(NamedTuple):
@@ -60,11 +70,12 @@ class StripeDisks:
 
     def __init__(self, disks: DiskSet) -> None:
         self._disks = disks
+        self._turns = itertools.count()
 
     def holders(self, block: Multihash) -> list[Disk]:
         """Return the readable disks whose index lists the block. Only a disk with an incomplete index is accessed."""
         return [disk for disk in self._disks.readable() if (store := disk.store) and (
-            block in store.index if store.index.is_complete else _lookup(disk, [block], False)
+            block in store.index if store.index.is_complete else present_on(disk, [block], False)
         )]
 
     def locate_indexed(self, blocks: Sequence[Multihash]) -> list[list[str]]:
@@ -79,7 +90,7 @@ class StripeDisks:
             if (store := disk.store) is not None:
                 trusts_index = store.index.is_complete and not disk.is_sole  # it only serves to choose among disks
                 listed = [block for block in found if not trusts_index or block in store.index]
-                for block in _lookup(disk, listed, renew):
+                for block in present_on(disk, listed, renew):
                     found[block].append(disk.id)
         return [found[block] for block in blocks]
 
@@ -136,8 +147,25 @@ class StripeDisks:
             refusal or CopyWrite(it.block, it.data, order(it.block, it.earlier), 1)
             for it, refusal in zip(blocks, refusals, strict=True)
         ]
-        write_copies([it for it in plans if isinstance(it, CopyWrite)], stamp)
+        writes = [it for it in plans if isinstance(it, CopyWrite)]
+        counts = collections.Counter(it.block for it in blocks)  # a block of two stripes cannot suit both
+        single = {it.block: it for it in writes if counts[it.block] == 1}
+        self._deal([[*it.earlier, it.block] for it in blocks if it.is_last], single)
+        write_copies(writes, stamp)
         return [_placed(it, stamp) if isinstance(it, CopyWrite) else it for it in plans]
+
+    def _deal(self, groups: Sequence[Sequence[Multihash]], writes: Mapping[Multihash, CopyWrite]) -> None:
+        """Reorder the disks of each new group that is all in these writes. The order moves on by one disk each time."""
+        disks = [it for it in self._disks.disks if it.is_writable]
+        first = next(self._turns) if groups else 0
+        rank = {disk: (number - first) % len(disks) for number, disk in enumerate(disks)}
+        for group in groups:
+            own = [write for it in group if (write := writes.get(it)) and write.candidates and not self.holders(it)]
+            chosen = sorted({it.candidates[0] for it in own}, key=lambda it: rank.get(it, 0))
+            if len(chosen) == len(group):
+                for write, disk in zip(own, chosen, strict=True):
+                    spare = sorted((it for it in write.candidates if it is not disk), key=chosen.__contains__)
+                    write.candidates = [disk, *spare]
 
     def _write_order(self, block: Multihash) -> list[Disk]:
         holders = self.holders(block)
@@ -256,16 +284,3 @@ def _match(slots: Sequence[Disk], blocks: Sequence[Multihash], holders: Holders)
     for slot in range(len(slots)):
         fill(slot, set())
     return {block: slots[slot] for block, slot in slot_of.items()}
-
-
-def _lookup(disk: Disk, blocks: Sequence[Multihash], renew: bool) -> list[Multihash]:
-    """Return the blocks whose files the disk has. A disk that fails or stalls has no more."""
-    def existing(batch: Sequence[Multihash], store: DiskStore) -> list[Multihash]:
-        return [block for block in batch if store.has(block, renew)]
-
-    found: list[Multihash] = []
-    for first in range(0, len(blocks), LOOKUPS_PER_JOB):
-        if not (answers := on_each([disk], functools.partial(existing, blocks[first : first + LOOKUPS_PER_JOB]))):
-            break
-        found += answers[disk]
-    return found

@@ -16,7 +16,7 @@ import binascii
 import contextlib
 import json
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.formats.crypt.segments import KEY_BYTES, Cipher
@@ -153,7 +153,7 @@ def _parse(line: bytes) -> dict[str, object]:
     return row
 
 
-def _row(row: dict[str, Any]) -> IndexRow:
+def _row(row: dict[str, object]) -> IndexRow:
     try:
         kind = _KINDS_BY_KEYS[tuple(sorted(row))]
         if kind == "leave":
@@ -166,12 +166,12 @@ def _row(row: dict[str, Any]) -> IndexRow:
             return IndexRow("enter", name)
         if kind == "symlink":
             return IndexRow("symlink", name, target=_target(row["target"]))
-        if type(row["size"]) is not int or not 0 <= row["size"] <= MAX_SIZE:
+        if type(size := row["size"]) is not int or not 0 <= size <= MAX_SIZE:
             raise ValueError("a size")
         key = base64.b64decode(_text(row["key"]), validate=True)
         if len(key) != KEY_BYTES:
             raise ValueError("a key")
-        return IndexRow("file", name, row["size"], key)
+        return IndexRow("file", name, size, key)
     except (KeyError, ValueError, binascii.Error, errors.UsageError) as error:
         # Do not quote the line: it may contain a key.
         reason = str(error) if isinstance(error, errors.UsageError) else "this version does not know its format"

@@ -5,7 +5,7 @@
    back the remainder when its own is done. A continued hash, such as that of a whole file, is never handed over,
    because its next bytes are waiting for it.
 
-   It requires x86 with the SHA extensions. Elsewhere the import fails, and `sha256.py` falls back to hashlib.
+   It requires x86 with the SHA extensions. Elsewhere the import fails, and `multibuffer_hashes.py` falls back to hashlib.
    One object is for one thread at a time.
 */
 #define Py_LIMITED_API 0x030B0000

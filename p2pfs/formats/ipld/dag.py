@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import NamedTuple, TypeAlias
 
 from p2pfs import errors
 from p2pfs.formats.ipld import branch, dag_cbor_json, hamt
@@ -66,24 +66,28 @@ def kind(cid: CID, block: Buffer) -> str:
     return branch.kind(cid, _parse(cid, block)[1])
 
 
-def describe(cid: CID, block: Buffer) -> dict[str, Any]:
-    """Return a root's fields for LIST and STAT: `type`, and `size`, which is None for a directory.
+class Description(NamedTuple):
+    """What the root of a file, directory or symbolic link says about itself."""
 
-    If attributes were stored, there are also `mode` (12 permission bits) and `mtime` ([seconds, nanoseconds]).
-    """
+    type: str
+    """`file`, `directory` or `symlink`."""
+    size: int | None
+    """None for a directory."""
+    mode: int | None = None
+    """The 12 permission bits, if they were stored."""
+    mtime: list[int] | None = None
+    """Seconds and nanoseconds, if they were stored."""
+
+
+def describe(cid: CID, block: Buffer) -> Description:
+    """Describe a root, given its block."""
     if branch.is_plain(cid):
-        return {"type": "file", "size": len(block)}
+        return Description("file", len(block))
     links, node = branch.parse(cid, block)
-    fields: dict[str, Any] = {"type": branch.kind(cid, node), "size": None}
-    if fields["type"] == "file":
-        fields["size"] = branch.file_size(cid, links, node)
-    elif fields["type"] == "symlink":
-        fields["size"] = len(node.data)
-    if node.mode is not None:
-        fields["mode"] = node.mode & MODE_BITS
-    if node.mtime is not None:
-        fields["mtime"] = [*node.mtime]
-    return fields
+    kind = branch.kind(cid, node)
+    size = branch.file_size(cid, links, node) if kind == "file" else len(node.data) if kind == "symlink" else None
+    mode = None if node.mode is None else node.mode & MODE_BITS
+    return Description(kind, size, mode, None if node.mtime is None else [*node.mtime])
 
 
 def file_size(cid: CID, block: Buffer) -> int:
@@ -178,48 +182,68 @@ def resolve_all(load: BlockLoader, root: CID, path: Sequence[bytes]) -> list[CID
 
     A component inside a dag-cbor or dag-json document resolves to that document, until one reaches a link.
     """
-    cids = [root]
-    while len(cids) <= len(path):
-        cid, rest = cids[-1], path[len(cids) - 1 :]
-        if cid.codec in DOCUMENT_CODECS:
-            target, count = dag_cbor_json.follow(cid, branch.fetch(load, cid), rest)
-            cids += [*[cid] * (count - 1), target]
-            continue
-        entry = _find_entry(load, cid, rest[0])
-        if entry is None:
-            shown = "/".join(quote_name(part)[1:-1] for part in path[: len(cids)])
-            raise errors.NotFound(f"there is no {root}/{shown}")
-        cids.append(entry)
-    return cids
+    return PathFinder(load).resolve(root, path)[0]
 
 
-def _find_entry(load: BlockLoader, cid: CID, name: bytes) -> CID | None:
-    """Look up a name in a directory. Raises NotFound if `cid` is not a directory."""
-    links, node = ([], None) if branch.is_plain(cid) else branch.parse(cid, branch.fetch(load, cid))
-    if node is None or branch.kind(cid, node) != "directory":
-        raise errors.NotFound(f"there is no {quote_name(name)} in {cid}, which is not a directory")
-    if node.type == TYPE_SHARD:
-        return _find_in_hamt(load, cid, links, node, name)
-    return next((branch.child(cid, hash) for hash, other, _ in links if other == name), None)
+class PathFinder:
+    """Resolves paths. It remembers the last directories, so that neighbours do not parse them again."""
 
+    def __init__(self, load: BlockLoader) -> None:
+        self._load = load
+        self._blocks: dict[CID, tuple[dict[bytes, PBLink], hamt.HamtParams | None]] = {}
+        self._last: dict[int, tuple[CID, bytes, DirEntry | None]] = {}
+        """The last lookup at each depth."""
 
-def _find_in_hamt(load: BlockLoader, cid: CID, links: list[PBLink], node: UnixFs, name: bytes) -> CID | None:
-    """Look up a name in a HAMT directory, reading one shard per level."""
-    shape = hamt.parse_params(node)
-    hash = hamt.name_hash(name)
-    for depth in range(shape.max_depth):
-        prefix = hamt.prefix_at(hash, depth, shape)
-        child_shard = None
-        for target, other, _ in links:
-            if other == prefix + name:
-                return branch.child(cid, target)
-            if other == prefix:
-                child_shard = branch.child(cid, target)
-        if child_shard is None:
-            return None
-        cid = child_shard
-        links = branch.shard_links(load, cid, shape)
-    raise errors.Malformed(f"{cid} is a directory shard nested deeper than the name hash allows")
+    def resolve(self, root: CID, path: Sequence[bytes]) -> tuple[list[CID], int]:
+        """Like `resolve_all`. Also return the size that the last link claims, or 0."""
+        cids, tsize = [root], 0
+        while (depth := len(cids) - 1) < len(path):
+            cid, name = cids[-1], path[depth]
+            if cid.codec in DOCUMENT_CODECS:
+                target, count = dag_cbor_json.follow(cid, branch.fetch(self._load, cid), path[depth:])
+                cids, tsize = [*cids, *[cid] * (count - 1), target], 0
+                continue
+            if self._last.get(depth, ())[:2] != (cid, name):
+                self._last[depth] = cid, name, self._find(cid, name)
+            if (entry := self._last[depth][2]) is None:
+                shown = "/".join(quote_name(part)[1:-1] for part in path[: len(cids)])
+                raise errors.NotFound(f"there is no {root}/{shown}")
+            cids.append(entry.cid)
+            tsize = entry.tsize
+        return cids, tsize
+
+    def _find(self, cid: CID, name: bytes) -> DirEntry | None:
+        """Look up a name, reading one shard per level of a HAMT. Raises NotFound if `cid` is not a directory."""
+        links, shape = self._links(cid, name, None)
+        hash = hamt.name_hash(name) if shape else b""
+        for depth in range(shape.max_depth if shape else 1):
+            prefix = hamt.prefix_at(hash, depth, shape) if shape else b""
+            if link := links.get(prefix + name):
+                return DirEntry(name, branch.child(cid, link[0]), link[2])
+            if not shape or prefix not in links:
+                return None
+            cid = branch.child(cid, links[prefix][0])
+            links = self._links(cid, name, shape)[0]
+        raise errors.Malformed(f"{cid} is a directory shard nested deeper than the name hash allows")
+
+    def _links(
+        self, cid: CID, name: bytes, shape: hamt.HamtParams | None
+    ) -> tuple[dict[bytes, PBLink], hamt.HamtParams | None]:
+        """Return the links of a directory by name, or with `shape` those of a shard below one."""
+        found = self._blocks.pop(cid, None)
+        if found is None or shape not in (None, found[1]):
+            if shape:
+                links = branch.shard_links(self._load, cid, shape)
+            else:
+                links, node = ([], None) if branch.is_plain(cid) else branch.parse(cid, branch.fetch(self._load, cid))
+                if node is None or branch.kind(cid, node) != "directory":
+                    raise errors.NotFound(f"there is no {quote_name(name)} in {cid}, which is not a directory")
+                shape = hamt.parse_params(node) if node.type == TYPE_SHARD else None
+            found = {link[1]: link for link in reversed(links)}, shape
+        self._blocks[cid] = found
+        if len(self._blocks) > PARSE_CACHE_SIZE:
+            del self._blocks[next(iter(self._blocks))]
+        return found
 
 
 def entries(load: BlockLoader, cid: CID) -> Iterator[DirEntry]:
@@ -228,6 +252,36 @@ def entries(load: BlockLoader, cid: CID) -> Iterator[DirEntry]:
     Raises UsageError if `cid` is not a directory.
     """
     return (DirEntry(name, branch.child(cid, hash), tsize) for hash, name, tsize in entry_links(load, cid))
+
+
+def entries_from(load: BlockLoader, cid: CID, start: bytes) -> Iterator[DirEntry]:
+    """Yield a directory's entries from the one called `start`, or all if that is empty. Raises Malformed.
+
+    The shards before it are not read. The order is by name, or in a sharded directory by the hash of the name.
+    """
+    links, node = branch.parse(cid, branch.fetch(load, cid))
+    branch.expect_kind(cid, node, "directory")
+    if node.type == TYPE_DIRECTORY:
+        for hash, name, tsize in sorted((link for link in links if link[1] >= start), key=lambda link: link[1]):
+            yield DirEntry(name, branch.child(cid, hash), tsize)
+        return
+    shape, seen = hamt.parse_params(node), {cid.multihash}
+
+    def walk(shard: CID, links: list[PBLink], depth: int, is_on_path: bool) -> Iterator[DirEntry]:
+        first = hamt.prefix_at(hamt.name_hash(start), depth, shape) if is_on_path else b""
+        for name, (hash, label, tsize) in hamt.split_links(links, shape):
+            if label[: shape.width] < first:
+                continue
+            child = branch.child(shard, hash)
+            if name is not None:
+                yield DirEntry(name, child, tsize)
+                continue
+            if child.multihash in seen or depth + 1 == shape.max_depth:
+                raise errors.Malformed(f"{child} is a directory shard that is repeated or nested too deep")
+            seen.add(child.multihash)
+            yield from walk(child, branch.shard_links(load, child, shape), depth + 1, label == first)
+
+    yield from walk(cid, links, 0, bool(start))
 
 
 def entry_links(load: BlockLoader, cid: CID, expand: ShardExpander | None = None) -> Iterator[PBLink]:
@@ -314,6 +368,27 @@ def walk(load: BlockLoader, root: CID, root_bytes: int = 0) -> Iterator[WalkedBl
                 pending.append((child, tsize, path_depth + 1 if name else path_depth, 0 if name else file_depth + 1))
         stack += reversed(pending)
         _limit_pending(root, stack)
+
+
+def occurrences(load: BlockLoader, root: CID, root_bytes: int) -> Iterator[tuple[WalkedBlock, int]]:
+    """Like `walk`, for UnixFS. It yields a block as often as it occurs, with the bytes of a file that it holds.
+
+    It remembers no blocks, so its memory does not grow with the DAG.
+    """
+    stack = [(root, root_bytes)]
+    for _ in range(MAX_BLOCKS):
+        cid, size = stack.pop()
+        if cid.is_leaf:
+            yield WalkedBlock(cid, False, size), size
+        else:
+            block = branch.fetch(load, cid)
+            links, node = _parse(cid, block)
+            yield WalkedBlock(cid, True, len(block)), len(node.data) if branch.kind(cid, node) == "file" else 0
+            stack += [(branch.child(cid, hash), tsize) for hash, _, tsize in reversed(links)]
+            _limit_pending(root, stack)
+        if not stack:
+            return
+    raise errors.Malformed(f"{root} has more than {MAX_BLOCKS} blocks")
 
 
 def children(cid: CID, block: Buffer) -> list[tuple[CID, int]]:

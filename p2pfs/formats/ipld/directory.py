@@ -7,13 +7,15 @@ a HAMT. That decision depends only on names, CIDs and tsizes, not on the order o
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from operator import itemgetter
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.formats.ipld import dagpb, hamt, unixfs, varint
+from p2pfs.formats.ipld import dagpb, hamt, unixfs
 from p2pfs.formats.ipld.balanced import Block, DagLink
 from p2pfs.formats.ipld.cid import CID, DAG_PB
-from p2pfs.formats.ipld.dagpb import PBLink
+from p2pfs.formats.ipld.hamt import HashedLink, OnBlock
 from p2pfs.formats.ipld.import_profile import HAMT_THRESHOLD_BYTES, Profile
 from p2pfs.formats.ipld.multihash import multihash
 
@@ -21,6 +23,9 @@ MAX_NAME_BYTES = 255
 """The usual file system limit."""
 MAX_TARGET_BYTES = 4096
 """PATH_MAX: Linux cannot create a longer symbolic link."""
+_SLASH = ord("/")
+_ENTRIES_PER_TRY = 8192
+"""So many exceed the HAMT threshold, unless their CIDs are unusually short."""
 
 
 class DirEntry(NamedTuple):
@@ -39,19 +44,34 @@ def build_directory(
     `attributes` come from `unixfs.encode_attributes`, or are empty. Raises UsageError, naming the entry, for an invalid
     or duplicate name.
     """
-    links: list[PBLink] = sorted(((entry.cid.encode(), entry.name, entry.tsize) for entry in entries), key=_link_name)
+    blocks: list[Block] = []
+    links = sorted((hamt.name_hash(name), name, cid.encode(), tsize) for name, cid, tsize in entries)
+    return stream_directory(links, profile, attributes, lambda block, _: blocks.append(block)), iter(blocks)
+
+
+def stream_directory(entries: Iterable[HashedLink], profile: Profile, attributes: bytes, on_block: OnBlock) -> DagLink:
+    """Like `build_directory` for sorted entries, in memory that does not grow with their number."""
+    rest, head = _checked(entries), list[HashedLink]()
+    while True:
+        head += (more := list(islice(rest, _ENTRIES_PER_TRY)))
+        links = [(link, name, tsize) for _, name, link, tsize in sorted(head, key=itemgetter(1))]
+        data = dagpb.encode(links, unixfs.DIRECTORY_DATA + attributes)
+        size = len(data) if profile.counts_block_bytes else sum(len(link) + len(name) for link, name, _ in links)
+        if size > HAMT_THRESHOLD_BYTES:
+            return hamt.build(chain(head, rest), profile.hash_code, attributes, on_block)
+        if len(more) < _ENTRIES_PER_TRY:
+            on_block(block := _make_block(data, profile), hamt.ALL_HASHES)
+            return DagLink(block.cid, 0, len(data) + sum(tsize for _, _, tsize in links))
+
+
+def _checked(entries: Iterable[HashedLink]) -> Iterator[HashedLink]:
     last = b""
-    for _, name, _ in links:
-        check_name(name)
+    for entry in entries:
+        check_name(name := entry[1])
         if name == last:
             raise errors.UsageError(f"the name {quote_name(name)} occurs twice in one directory")
         last = name
-    data = unixfs.DIRECTORY_DATA + attributes
-    if _estimate_size(links, data, profile) > HAMT_THRESHOLD_BYTES:
-        link, blocks = hamt.build(links, profile.hash_code, attributes)
-        return link, iter(blocks)
-    block = _make_block(dagpb.encode(links, data), profile)
-    return DagLink(block.cid, 0, len(block.data) + sum(tsize for _, _, tsize in links)), iter([block])
+        yield entry
 
 
 def build_symlink(target: bytes, profile: Profile, attributes: bytes = b"") -> tuple[DagLink, Block]:
@@ -70,7 +90,7 @@ def check_name(name: bytes) -> None:
         raise errors.UsageError("an entry of a directory has an empty name")
     if name in (b".", b".."):
         raise errors.UsageError(f"the name {quote_name(name)} is reserved; no entry may have it")
-    if b"/" in name or b"\0" in name:
+    if _SLASH in name or 0 in name:  # several times as fast as a search for bytes
         raise errors.UsageError(f"the name {quote_name(name)} has a slash or a NUL in it")
     if len(name) > MAX_NAME_BYTES:
         raise errors.UsageError(
@@ -85,22 +105,6 @@ def check_name(name: bytes) -> None:
 def quote_name(name: bytes) -> str:
     """Quote a name for a message, always on one line."""
     return repr(name[:256].decode("utf-8", "backslashreplace"))
-
-
-def _link_name(link: PBLink) -> bytes:
-    return link[1]
-
-
-def _estimate_size(links: list[PBLink], data: bytes, profile: Profile) -> int:
-    """Return the size to compare with the HAMT threshold: the exact unsharded block, or only names and CIDs."""
-    if not profile.counts_block_bytes:
-        return sum(len(hash) + len(name) for hash, name, _ in links)
-    length = varint.length
-    total = 2 + len(data)
-    for hash, name, tsize in links:
-        body = 3 + length(len(hash)) + len(hash) + length(len(name)) + len(name) + length(tsize)
-        total += 1 + length(body) + body
-    return total
 
 
 def _make_block(data: bytes, profile: Profile) -> Block:

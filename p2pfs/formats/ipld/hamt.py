@@ -3,14 +3,15 @@
 An entry is placed by the murmur3 x64 hash of its name (first 64 bits, seed 0), as in boxo ipld/unixfs/hamt. With a
 fanout of 256, byte d of that hash is the bucket at depth d. A bucket with one entry is a link named "%02X" + the
 entry's name; a bucket with more is a link named "%02X" to a shard one level deeper. The tree depends only on the set of
-entries, so it is built from a sorted list.
+entries, so it is built in one pass over them in the order of their hashes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from typing import NamedTuple
+from itertools import chain, groupby
+from typing import NamedTuple, TypeAlias
 
 import mmh3
 
@@ -28,7 +29,13 @@ MAX_FANOUT = 1024
 
 _HASH_BYTES = HASH_BITS // 8
 _PREFIXES = [b"%02X" % bucket for bucket in range(unixfs.FANOUT)]
-_Hashed = tuple[bytes, PBLink]
+
+ALL_HASHES = range(1 << HASH_BITS)
+"""The hashes that a root covers, as big-endian numbers. Each bucket has an equal part of those of its shard."""
+HashedLink: TypeAlias = tuple[bytes, bytes, bytes, int]
+"""(`name_hash`, name, binary CID, tsize) of an entry."""
+OnBlock: TypeAlias = Callable[[Block, range], object]
+"""Gets a block of a directory, and the hashes that it covers."""
 
 
 def name_hash(name: bytes) -> bytes:
@@ -36,44 +43,33 @@ def name_hash(name: bytes) -> bytes:
     return mmh3.hash64(name, x64arch=True, signed=False)[0].to_bytes(_HASH_BYTES, "big")
 
 
-def build(entries: list[PBLink], hash_code: int, attributes: bytes = b"") -> tuple[DagLink, list[Block]]:
-    """Build a HAMT from (cid, name, tsize) with distinct names. Return the root's link and all shards, children first.
+def build(entries: Iterable[HashedLink], hash_code: int, attributes: bytes, on_block: OnBlock) -> DagLink:
+    """Build a HAMT from sorted entries with distinct names, children first. Only one shard per level is in memory.
 
     The directory's `attributes` go into the root only. Raises UsageError if two names have the same hash.
     """
-    hashed = sorted((name_hash(entry[1]), entry) for entry in entries)
-    blocks: list[Block] = []
-    cid, tsize = _build_shard(hashed, 0, len(hashed), 0, hash_code, blocks, attributes)
-    return DagLink(cid, 0, tsize), blocks
+    def build_shard(entries: Iterable[HashedLink], depth: int, start: int) -> tuple[CID, int]:
+        links: list[PBLink] = []
+        bitfield, step = 0, unixfs.FANOUT ** (_HASH_BYTES - depth - 1)
+        for bucket, group in groupby(entries, lambda entry: entry[0][depth]):
+            bitfield |= 1 << bucket
+            rest = iter(group)
+            _, name, link, tsize = first = next(rest)
+            if (second := next(rest, None)) is not None:
+                if first[0] == second[0]:
+                    raise errors.UsageError(
+                        f"the names {name!r} and {second[1]!r} have the same hash; rename one of them"
+                    )
+                child, tsize = build_shard(chain((first, second), rest), depth + 1, start + bucket * step)
+                name, link = b"", child.encode()
+            links.append((link, _PREFIXES[bucket] + name, tsize))
+        data = dagpb.encode(links, unixfs.encode_shard(bitfield) + (b"" if depth else attributes))
+        cid = CID(DAG_PB, multihash(hash_code, data))
+        on_block(Block(cid, data), range(start, start + unixfs.FANOUT * step))
+        return cid, len(data) + sum(link[2] for link in links)
 
-
-def _build_shard(
-    hashed: list[_Hashed], start: int, stop: int, depth: int, hash_code: int, blocks: list[Block],
-    attributes: bytes = b"",
-) -> tuple[CID, int]:
-    """Build the shard of entries whose hashes share their first `depth` bytes. It recurses at most 8 levels."""
-    if depth == _HASH_BYTES:
-        names = [name for _, (_, name, _) in hashed[start : start + 2]]
-        raise errors.UsageError(f"the names {names[0]!r} and {names[1]!r} have the same hash; rename one of them")
-    links: list[PBLink] = []
-    bitfield = 0
-    while start < stop:
-        bucket = hashed[start][0][depth]
-        end = start + 1
-        while end < stop and hashed[end][0][depth] == bucket:
-            end += 1
-        bitfield |= 1 << bucket
-        if end - start == 1:
-            hash, name, tsize = hashed[start][1]
-            links.append((hash, _PREFIXES[bucket] + name, tsize))
-        else:
-            child, tsize = _build_shard(hashed, start, end, depth + 1, hash_code, blocks)
-            links.append((child.encode(), _PREFIXES[bucket], tsize))
-        start = end
-    data = dagpb.encode(links, unixfs.encode_shard(bitfield) + attributes)
-    cid = CID(DAG_PB, multihash(hash_code, data))
-    blocks.append(Block(cid, data))
-    return cid, len(data) + sum(link[2] for link in links)
+    cid, tsize = build_shard(entries, 0, 0)
+    return DagLink(cid, 0, tsize)
 
 
 class HamtParams(NamedTuple):
@@ -110,6 +106,23 @@ def split_links(links: list[PBLink], params: HamtParams) -> Iterator[tuple[bytes
         if name[: params.width] not in prefixes:
             raise errors.Malformed(f"the link {name[:64]!r} in a directory shard does not begin with its bucket")
         yield name[params.width :] or None, link
+
+
+def placed_links(
+    links: list[PBLink], params: HamtParams, hashes: range
+) -> Iterator[tuple[range, bytes | None, PBLink]]:
+    """Like `split_links` for the shard that covers `hashes`, with those of each link's bucket first.
+
+    Also raises Malformed unless the buckets ascend and every entry is in its own. So no name can occur twice in a HAMT.
+    """
+    step, stop = (hashes.stop - hashes.start) >> params.bits, hashes.start
+    if not step or not links:
+        raise errors.Malformed("a directory shard is empty, or nested deeper than the name hash allows")
+    for name, link in split_links(links, params):
+        start = hashes.start + int(link[1][: params.width], 16) * step
+        if start < stop or (name and not start <= int.from_bytes(name_hash(name)) < start + step):
+            raise errors.Malformed(f"the link {link[1][:64]!r} in a directory shard is out of place")
+        yield range(start, stop := start + step), name, link
 
 
 @lru_cache(maxsize=8)  # one for each valid fanout

@@ -19,7 +19,7 @@ import blake3
 
 from p2pfs import errors
 from p2pfs.formats.ipld import varint
-from p2pfs.formats.ipld.sha256 import digests, sha256
+from p2pfs.formats.ipld.multibuffer_hashes import digests, sha256
 
 SHA2_256 = 0x12
 BLAKE3 = 0x1E

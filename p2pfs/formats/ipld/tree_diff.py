@@ -64,7 +64,7 @@ class TreeDiff:
     def _node(self, entry: DirEntry) -> _Node:
         if branch.is_plain(entry.cid):
             return _Node(entry.cid, "file", entry.tsize or None)
-        return _Node(entry.cid, **dag.describe(entry.cid, self._block(entry.cid)))
+        return _Node(entry.cid, *dag.describe(entry.cid, self._block(entry.cid)))
 
     def _block(self, cid: CID) -> bytes:
         return digest_of(cid.multihash) if cid.is_identity else self._load(cid)

@@ -27,11 +27,6 @@ def encode(value: int) -> bytes:
     return bytes(out)
 
 
-def length(value: int) -> int:
-    """Return the encoded size of a number in bytes."""
-    return (value.bit_length() + 6) // 7 or 1
-
-
 def decode(buf: bytes, pos: int) -> tuple[int, int]:
     """Decode a multiformats varint at `pos`; return its value and end position."""
     value, end = _decode(buf, pos, MAX_BYTES)

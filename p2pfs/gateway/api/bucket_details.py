@@ -6,11 +6,12 @@ import json
 from typing import Any, Literal, NamedTuple
 
 from p2pfs.buckets.encryption import SSE_KMS
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY
 from p2pfs.buckets.rows import DEFAULT_PARITY, OBJECT, PART, UPLOAD, VERSION, BucketInfo, parity_row_key
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.files.revisions import revision_of
+from p2pfs.gateway.http.conditional import revision_of
 from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats.access import public_access
 from p2pfs.s3_formats.lifecycle_rules import LifecycleRule, from_stored
@@ -152,7 +153,7 @@ def _access_note(ctx: RequestContext, bucket: BucketInfo) -> str:
 
 
 def _redundancy(ctx: RequestContext, bucket: str) -> BucketRedundancy:
-    response = ctx.node.ledger.rows(places=[parity_row_key(bucket)], policy=bucket, allow_stale=True)
-    (row,), policy = response["places"], Redundancy(*response["policy"])
+    response = ctx.node.ledger.rows(RowQuery(places=[parity_row_key(bucket)], policy=bucket), allow_stale=True)
+    (row,), policy = response.places, Redundancy(*response.policy)
     setting = DEFAULT_PARITY if row is None else json.loads(row[5])["parity"]
     return BucketRedundancy(setting, str(policy) if policy.is_coded else None, policy.replicas)

@@ -13,11 +13,11 @@ from p2pfs.gateway.api.bucket_details import BucketDetails, BucketEncryption, Bu
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.default_encryption import set_default_encryption
-from p2pfs.gateway.files.revisions import check_revision, revision_of
-from p2pfs.gateway.s3.auth.policy_context import HEADER_KEYS, decide_for, global_value
+from p2pfs.gateway.http.conditional import check_revision, revision_of
 from p2pfs.gateway.s3.handlers.access_control import read_policy
+from p2pfs.gateway.s3.policy_context import HEADER_KEYS, decide_for, global_value
 from p2pfs.protocol.rights import Right
-from p2pfs.s3_formats import bucket_losses, checks, cors_rules, encryption_config, lifecycle_rules, object_lock_xml
+from p2pfs.s3_formats import checks, cors_rules, encryption_config, lifecycle_rules, object_lock_xml, setting_warnings
 from p2pfs.s3_formats.access import public_access
 from p2pfs.s3_formats.access.policies import LISTINGS
 from p2pfs.s3_formats.access.policy_conditions import Value
@@ -217,7 +217,7 @@ def _set_quota(call: ApiCall, bucket: BucketInfo) -> _Planned:
 def _set_versioning(call: ApiCall, bucket: BucketInfo) -> _Planned:
     status = call.body.status.capitalize()
     checks.check_versioning(bucket, status)
-    return bucket_losses.of_versioning(bucket, status), {"versioning": status}
+    return setting_warnings.of_versioning(bucket, status), {"versioning": status}
 
 
 @_update
@@ -228,7 +228,7 @@ def _set_lock(call: ApiCall, bucket: BucketInfo) -> _Planned:
     lock = object_lock_xml.read_configuration(document("ObjectLockConfiguration", [
         ("ObjectLockEnabled", "Enabled"), ("Rule", [("DefaultRetention", retention)] if retention else None),
     ]))
-    return bucket_losses.of_lock(bucket, lock), {"lock": lock}
+    return setting_warnings.of_lock(bucket, lock), {"lock": lock}
 
 
 @_update
@@ -255,7 +255,7 @@ def _set_access(call: ApiCall, bucket: BucketInfo) -> _Planned:
     if policy:
         lost.append(f"Anyone who can reach the S3 endpoint will be able to download every object in {bucket.name}.")
     elif public_access.may_be_public(bucket):
-        lost.append(bucket_losses.NO_LONGER_PUBLIC)
+        lost.append(setting_warnings.NO_LONGER_PUBLIC)
     return lost, settings
 
 
@@ -279,10 +279,10 @@ def _new_document(call: ApiCall, current: str, subject: str) -> bytes:
 def _set_policy(call: ApiCall, bucket: BucketInfo) -> _Planned:
     if not (body := _new_document(call, bucket.policy, "the policy")):
         call.ctx.node.checks.authorize("DeleteBucketPolicy", bucket.name)
-        return bucket_losses.of_policy(bucket, ""), {"policy": ""}
+        return setting_warnings.of_policy(bucket, ""), {"policy": ""}
     policy = read_policy(call.ctx.node, bucket.name, body)
     public_access.check_policy(bucket, policy)
-    return [*_lockout(call, bucket, policy), *bucket_losses.of_policy(bucket, policy)], {"policy": policy}
+    return [*_lockout(call, bucket, policy), *setting_warnings.of_policy(bucket, policy)], {"policy": policy}
 
 
 def _lockout(call: ApiCall, bucket: BucketInfo, policy: str) -> list[str]:
@@ -309,7 +309,7 @@ def _lockout(call: ApiCall, bucket: BucketInfo, policy: str) -> list[str]:
 def _set_cors(call: ApiCall, bucket: BucketInfo) -> _Planned:
     body = _new_document(call, cors_rules.to_text(bucket.cors), "the CORS configuration")
     rules = cors_rules.parse(body) if body else []
-    return bucket_losses.of_cors(bucket, rules), {"cors": rules}
+    return setting_warnings.of_cors(bucket, rules), {"cors": rules}
 
 
 def _set_redundancy(call: ApiCall) -> BucketChange:
@@ -330,7 +330,7 @@ def _set_encryption(call: ApiCall) -> BucketChange:
         setting |= encryption_config.new_default(algorithm, key or "")
     elif key:
         raise errors.UsageError("a master key can be named only for aws:kms")
-    lost = bucket_losses.of_encryption(bucket, algorithm != "off")
+    lost = setting_warnings.of_encryption(bucket, algorithm != "off")
     if not call.is_dry_run:
         set_default_encryption(call.ctx.node, Backend(call.ctx.node), bucket, setting)
     return BucketChange(describe(call.ctx, _read(call)), lost, call.is_dry_run)

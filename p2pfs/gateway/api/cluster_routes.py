@@ -7,15 +7,18 @@ import shlex
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.client.answers import Peer, Transfer
+from p2pfs.admin.status_verbs import Peer, Status
+from p2pfs.admin.verbs import Audited, DiskChange, Drained, Impact
 from p2pfs.client.doctor import Finding, beyond_status, diagnose
-from p2pfs.client.reports import Audited, DiskChange, Drained, Impact, Scrubbed, ScrubState, Status
 from p2pfs.config import is_loopback
-from p2pfs.disks.disk_report import DiskReport
+from p2pfs.disk_health.verbs import DiskReport
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
 from p2pfs.health.capacity_trend import ClusterUsage
-from p2pfs.health.history import Events
+from p2pfs.health.console_verbs import HISTORY, USAGE
+from p2pfs.health.event_history import Events
 from p2pfs.protocol.rights import Right
+from p2pfs.repair.verbs import Scrubbed, ScrubState
+from p2pfs.transfers.verbs import Transfer
 from p2pfs.units import format_size
 
 _URL = re.compile(r"https?://((?:[\w.-]+|\[[0-9a-fA-F:.]+\]):[0-9]{1,5})/")
@@ -209,7 +212,7 @@ def _forget_peer(call: ApiCall) -> ForgottenPeer:
     peer = next((it for it in call.ctx.node.peers() if it.id == call.path_arg), None)
     if peer is None:
         raise errors.NotFound(f"no member has the ID {call.path_arg[:80]!r}")
-    if peer.state != "dead":
+    if peer.state not in ("dead", "away"):
         raise errors.Refused(f"{peer.name} is {peer.state}: only a dead member can be forgotten; stop it first")
     lost = [f"The cluster will no longer wait for {peer.name}. What only that node holds is lost unless it returns."]
     lost += [f"{it[0].upper()}{it[1:]}." for it in call.ctx.node.forget_impact(peer.id).warnings]
@@ -238,9 +241,9 @@ ROUTES = (
     Route("GET", "transfers", READ, lambda call: call.ctx.node.transfers(),
           "uploads and downloads in progress on this node", list[Transfer]),
     Route("GET", "cluster", READ, _overview, "the nodes with their disks, and the Raft leader", ClusterOverview),
-    Route("GET", "usage", READ, lambda call: call.ctx.node.dashboard.cluster_usage(),
+    Route("GET", "usage", READ, lambda call: call.ctx.node.transport.call(USAGE, None),
           "totals, the used space over time, and when the cluster will be full", ClusterUsage),
-    Route("GET", "activity", READ, lambda call: call.ctx.node.dashboard.history(),
+    Route("GET", "activity", READ, lambda call: call.ctx.node.transport.call(HISTORY, None),
           "this node's last failures, repairs, scrubs and alerts", Events),
     Route("GET", "doctor", READ, _doctor, "check all nodes, and list the findings with advice", Diagnosis),
     Route("POST", "audit", ADMINISTER, _audit, "start an audit: compare the node's disk with the live set", Audited,

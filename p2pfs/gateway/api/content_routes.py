@@ -3,35 +3,34 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any, NamedTuple
-from urllib.parse import quote
+from operator import attrgetter
+from typing import NamedTuple
 
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.client.answers import (
-    Entry,
-    Explanation,
-    Imported,
-    Placement,
-    Removed,
-    Restored,
-    Stat,
-    Version,
-)
-from p2pfs.client.parity_text import coding_text, survives_text
+from p2pfs.admin.status_verbs import Explanation, Placement
+from p2pfs.client.answers import PinRow
+from p2pfs.client.parity_text import coding_text
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.formats.crypt import is_link
 from p2pfs.formats.ipld.import_profile import CHUNKERS
 from p2pfs.formats.ipld.multihash import HASHES
 from p2pfs.formats.json_records import encode
 from p2pfs.gateway.api.route_types import ApiCall, Parameter, Route, StreamedRows
-from p2pfs.gateway.common.error_status import ConditionFailed, error_response
-from p2pfs.gateway.common.node_api.catalog import Page
+from p2pfs.gateway.common.error_status import error_response
+from p2pfs.gateway.common.file_names import escaped
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.upload_body import Upload, check_plain_body, conditional_write, expected_sha256
-from p2pfs.gateway.http.conditional import NOT_MODIFIED, Unsatisfiable, Validators, failed_precondition, single_range
+from p2pfs.gateway.common.upload_body import UploadBody, check_plain_body, conditional_write, expected_sha256
+from p2pfs.gateway.http.conditional import (
+    Unsatisfiable,
+    Validators,
+    is_not_modified,
+    single_range,
+)
 from p2pfs.gateway.http.streaming import RangeBody
+from p2pfs.health.stripe_health import survival_text
+from p2pfs.pins.verbs import PAGE, Entry, Imported, PageRequest, Removed, Restored, Stat, StoreOptions, Version
 from p2pfs.protocol.rights import Right
 from p2pfs.protocol.wire import dump_json
 
@@ -48,10 +47,6 @@ UPLOAD_HEADERS = (
     ("If-Match", "an ETag: only if the name still has this ETag, else 412"),
     ("Content-Digest", "`sha-256=:BASE64:`, as ?sha256="),
 )
-
-
-# --- handlers -----------------------------------------------------------------------------------------
-# API handlers that upload, download, remove and restore content.
 
 
 class PlacementSummary(NamedTuple):
@@ -78,7 +73,7 @@ def summarize(node: NodeClient, ref: str) -> PlacementSummary:
             for block in row.stripe.blocks:
                 holders.update({it.node for it in block.copies} if block.kind != "leaf" else ())
     end = rows.end
-    safety = survives_text(end.survives) if end.survives else None
+    safety = survival_text(end.survives) if end.survives else None
     return PlacementSummary(end, dict(sorted(holders.items())), end.coding and coding_text(end.coding), safety)
 
 
@@ -100,18 +95,15 @@ def get(call: ApiCall) -> Response:
     resolved = node.resolve(path_ref(call))
     if resolved.type != "file" or resolved.size is None:
         raise errors.UsageError(f"that is a {resolved.type}, not a file; /api/v1/ls/REF lists a directory")
-    current = Validators(str(resolved.cid))
+    current, file_name = Validators(str(resolved.cid)), escaped(call.path_arg.rstrip("/").rpartition("/")[2])
     headers = {
         "ETag": f'"{resolved.cid}"', "Accept-Ranges": "bytes", "Cache-Control": "no-cache",
         # Stored content must not run as a page in the gateway's origin, where it could use the viewer's cookie.
-        "Content-Disposition": f"attachment; filename*=UTF-8''{_file_name(call.path_arg)}",
+        "Content-Disposition": f"attachment; filename*=UTF-8''{file_name}",
         "Content-Security-Policy": "sandbox; default-src 'none'",
     }
-    failed = failed_precondition(request.headers, current, is_read=True)
-    if failed in NOT_MODIFIED:
+    if is_not_modified(request.headers, current):
         return Response(status=304, headers=headers)
-    if failed is not None:
-        raise ConditionFailed(f"{failed} does not hold: the ETag is {resolved.cid}")
     try:
         byte_range = single_range(request.headers, current, resolved.size) if request.method == "GET" else None
     except Unsatisfiable:
@@ -128,10 +120,6 @@ def get(call: ApiCall) -> Response:
     return response
 
 
-def _file_name(ref: str) -> str:
-    return quote(ref.rstrip("/").rpartition("/")[2].encode("utf-8", "surrogateescape"), safe="")
-
-
 def put(call: ApiCall) -> Response:
     """Store the request body. It is pinned only if it arrives complete and passes the digest and precondition checks.
     """
@@ -139,23 +127,23 @@ def put(call: ApiCall) -> Response:
     check_plain_body(request)
     sha256 = expected_sha256(request, call.query.pop("sha256", None))
     with conditional_write(request, node, name) as check:
-        upload = Upload(request.environ["wsgi.input"], sha256, check)
-        stored = node.uploads.store_chunks(upload.chunks, {**_store_options(call), "name": name})
+        upload = UploadBody(request.environ["wsgi.input"], sha256, check)
+        stored = node.uploads.store_chunks(upload.chunks, _store_options(call)._replace(name=name))
     return Response(dump_json(encode(stored)), 201, {"ETag": f'"{stored.cid}"'}, content_type="application/json")
 
 
 def import_car(call: ApiCall) -> Imported:
     """Import the CAR in the request body."""
     check_plain_body(call.ctx.request)
-    upload = Upload(call.ctx.request.environ["wsgi.input"])
+    upload = UploadBody(call.ctx.request.environ["wsgi.input"])
     return call.ctx.node.uploads.import_chunks(upload.chunks, _store_options(call))
 
 
-def _store_options(call: ApiCall) -> dict[str, Any]:
+def _store_options(call: ApiCall) -> StoreOptions:
     options = {**call.query, "role": call.ctx.role}
     if "parity" in options:  # in a query, an unescaped plus sign is a space
         options["parity"] = options["parity"].replace(" ", "+")
-    return options
+    return StoreOptions(**options)
 
 
 def remove(call: ApiCall) -> list[Removed]:
@@ -171,9 +159,18 @@ def restore(call: ApiCall) -> list[Restored]:
 
 # --- routes -------------------------------------------------------------------------------------------
 
+class Page(NamedTuple):
+    """One page of pins, newest first."""
+
+    pins: list[PinRow]
+    next: str | None
+    """The value to pass as `after` to get the next page; null on the last page."""
+
+
 def _pins(call: ApiCall) -> Page:
-    query: dict[str, Any] = {"limit": 100, **call.query}
-    return call.ctx.node.catalog.pin_page(query["limit"], query.get("after") or None, query.get("name"))
+    request = PageRequest(call.query.get("limit", 100), call.query.get("after") or None, call.query.get("name"))
+    page = call.ctx.node.transport.call(PAGE, request)
+    return Page([PinRow._make(attrgetter(*PinRow._fields)(it)) for it in page.pins], page.next)
 
 
 ROUTES = (

@@ -21,11 +21,10 @@ from p2pfs.gateway.api import (
     openapi,
     share_routes,
 )
-from p2pfs.gateway.api.json_body import read_body
-from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows
+from p2pfs.gateway.api.route_types import ApiCall, Route, StreamedRows, read_body
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.http import memory_turns
+from p2pfs.gateway.http import memory_admission
 from p2pfs.s3_formats.error_codes import S3Error
 
 ROUTES = (
@@ -70,7 +69,7 @@ def handle(ctx: RequestContext) -> Response:
     if route.json_body is not None:
         ctx.confirm_caller()
     if any(it.name == "limit" for it in route.parameters):
-        memory_turns.take_for_listing(ctx.request.environ)
+        memory_admission.take_for_listing(ctx.request.environ)
     try:
         return _respond(route, route.handler(ApiCall(ctx, path_arg, query, body)))
     except errors.Corrupt as error:

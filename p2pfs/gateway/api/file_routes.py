@@ -12,10 +12,9 @@ from werkzeug.wrappers import Response
 
 from p2pfs import errors
 from p2pfs.formats.json_records import encode
-from p2pfs.gateway.api.json_body import parse_body, read_document
-from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route
-from p2pfs.gateway.files import deletion, download, listing, lookup, metadata, move, upload, versions
-from p2pfs.gateway.files.file_rows import FileRow, redact
+from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route, parse_body, read_document
+from p2pfs.gateway.files import deletion, download, headers_and_tags, listing, lookup, move, upload, versions
+from p2pfs.gateway.files.file_entries import FileRow, redact
 from p2pfs.gateway.http.conditional import Validators, matches
 from p2pfs.protocol.rights import Right
 from p2pfs.protocol.wire import dump_json
@@ -139,18 +138,22 @@ _ROUTES = (
     ),
     Route(
         "GET", "metadata", Right.READ,
-        lambda call: metadata.read(call.ctx.node, call.query["path"], call.query.get("version", "")),
-        "an object's metadata and tags", metadata.ObjectMetadata, (FILE, VERSION),
+        lambda call: headers_and_tags.read(call.ctx.node, call.query["path"], call.query.get("version", "")),
+        "an object's metadata and tags", headers_and_tags.ObjectMetadata, (FILE, VERSION),
     ),
     Route(
-        "PUT", "metadata", Right.STORE, lambda call: metadata.set_headers(call.ctx.node, call.query["path"], call.body),
-        "replace an object's metadata, as a new version", metadata.ObjectMetadata, (FILE,),
-        json_body=metadata.NewMetadata,
+        "PUT", "metadata", Right.STORE,
+        lambda call: headers_and_tags.set_headers(call.ctx.node, call.query["path"], call.body),
+        "replace an object's metadata, as a new version", headers_and_tags.ObjectMetadata, (FILE,),
+        json_body=headers_and_tags.NewMetadata,
     ),
     Route(
         "PUT", "tags", Right.STORE,
-        lambda call: metadata.set_tags(call.ctx.node, call.query["path"], call.query.get("version", ""), call.body),
-        "replace an object's tags", metadata.ObjectMetadata, (FILE, VERSION), json_body=metadata.NewTags,
+        lambda call: headers_and_tags.set_tags(
+            call.ctx.node, call.query["path"], call.query.get("version", ""), call.body
+        ),
+        "replace an object's tags", headers_and_tags.ObjectMetadata, (FILE, VERSION),
+        json_body=headers_and_tags.NewTags,
     ),
 )
 ROUTES = tuple(it._replace(admits_keys=True) for it in _ROUTES)

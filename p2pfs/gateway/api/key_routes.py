@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import shlex
+from functools import partial
 from typing import Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.access import https_trust
-from p2pfs.access.key_format import REGION, list_keys
+from p2pfs.access.key_format import REGION
+from p2pfs.access.verbs import LIST_KEYS, AccessKey, NewAccessKey, all_keys
 from p2pfs.buckets.names import is_bucket_name
-from p2pfs.client.reports import AccessKey, NewAccessKey
 from p2pfs.config import is_loopback
-from p2pfs.formats.json_records import decode
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Route
 from p2pfs.protocol.rights import BACKUP, Right
 
@@ -98,9 +98,8 @@ def _describe(call: ApiCall, key: AccessKey | NewAccessKey) -> Key:
 
 
 def _list(call: ApiCall) -> KeyList:
-    response = list_keys(lambda body: call.ctx.node.transport.call("KEYS", body))
-    keys = [_describe(call, decode(AccessKey, it)) for it in response["keys"]]
-    return KeyList(keys, response.get("endpoint", ""), REGION)
+    page = all_keys(partial(call.ctx.node.transport.call, LIST_KEYS))
+    return KeyList([_describe(call, it) for it in page.keys], page.endpoint, REGION)
 
 
 def _create(call: ApiCall) -> CreatedKey:

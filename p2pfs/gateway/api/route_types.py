@@ -1,17 +1,23 @@
-"""The types that make up the API's route table."""
+"""The types that make up the API's route table, and how a route's parameters and JSON body are parsed."""
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from werkzeug.wrappers import Request
+
 from p2pfs import errors
+from p2pfs.formats.json_records import decode
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.http.body import gather_document
 from p2pfs.protocol.rights import Right
 
 REST_PLACEHOLDERS = ("{ref}", "{name}", "{path}")
 """These end a path and match all that remains of it, including slashes. Any other matches one segment."""
+MAX_BYTES = 1024 * 1024
 
 
 class Parameter(NamedTuple):
@@ -96,7 +102,7 @@ class Route(NamedTuple):
     headers: tuple[tuple[str, str], ...] = ()
     """The supported request headers, each with its description."""
     json_body: type[NamedTuple] | None = None
-    """The named tuple that the request body is parsed into (`json_body.py`)."""
+    """The named tuple that the request body is parsed into. Unlike in a response, an unknown field is an error."""
     admits_keys: bool = False
     """Whether the handler authorizes access keys as S3 does, in place of `required`. Other routes refuse limited keys.
     """
@@ -117,3 +123,34 @@ class Route(NamedTuple):
     def placeholder(self) -> str:
         """The name of the path's placeholder, or an empty string if it has none."""
         return self.path.partition("{")[2].partition("}")[0]
+
+
+def read_body(request: Request, body_type: type) -> Any:
+    """Read and parse a request's body. Raises UsageError, and the errors of `read_document`."""
+    return parse_body(read_document(request), body_type)
+
+
+def read_document(request: Request) -> bytes:
+    """Read a request's body, and wait for the turn to parse it. Raises TooBig, Interrupted or Busy."""
+    try:
+        data = gather_document(request.environ, request.environ["wsgi.input"].read, MAX_BYTES + 1)
+    except (OSError, ValueError) as error:
+        raise errors.Interrupted(f"the body ended early: {error}") from None
+    if len(data) > MAX_BYTES:
+        raise errors.TooBig(f"a JSON body may have up to {MAX_BYTES} bytes")
+    return data
+
+
+def parse_body(data: bytes, body_type: type) -> Any:
+    """Parse JSON into `body_type`; no data counts as `{}`. Raises UsageError."""
+    try:
+        value = json.loads(data.strip() or b"{}", object_pairs_hook=_without_repeats)
+    except (ValueError, RecursionError) as error:
+        raise errors.UsageError(f"the body is not JSON: {str(error)[:200]}") from None
+    return decode(body_type, value, strict=True, error=errors.UsageError)
+
+
+def _without_repeats(pairs: list[tuple[str, Any]]) -> dict[str, object]:
+    if len(fields := dict(pairs)) < len(pairs):
+        raise errors.UsageError("a field of the body is given twice")
+    return fields

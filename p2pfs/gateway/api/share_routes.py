@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from p2pfs.client.api.shares import DEFAULT_EXPIRES_S, RevokedShare, Share
+from p2pfs.client.api.shares import DEFAULT_EXPIRES_S, RevokedShare
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Route
-from p2pfs.gateway.common.authentication import token_of
+from p2pfs.gateway.common.token_auth import token_of
 from p2pfs.protocol.rights import Right
+from p2pfs.shares.verbs import Share
 
 
 class NewShare(NamedTuple):

@@ -14,6 +14,8 @@ from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import green
 from p2pfs.buckets import encryption, object_lock, rows, transactions
+from p2pfs.buckets.fair_commits import Turns
+from p2pfs.buckets.gateway_verbs import RowQuery, SmallPut
 from p2pfs.buckets.master_keys import wrapping
 from p2pfs.buckets.object_lock import COMPLIANCE, Lock
 from p2pfs.buckets.rows import (
@@ -27,8 +29,6 @@ from p2pfs.buckets.rows import (
     version_number,
 )
 from p2pfs.buckets.transactions import ALL_VERSIONS, NO_CHANGE, Change, KeyState
-from p2pfs.buckets.turns import Turns
-from p2pfs.buckets.uploads import SmallPut
 from p2pfs.formats.crypt import part_binding
 from p2pfs.gateway.buckets.batch_transaction import BatchTransaction
 from p2pfs.gateway.buckets.object_headers import marker_headers
@@ -37,7 +37,7 @@ from p2pfs.gateway.buckets.preconditions import NO_CONDITIONS, DeleteConditions
 from p2pfs.gateway.buckets.read_batching import ObjectReads
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.siblings import SIBLINGS
+from p2pfs.gateway.common.sibling_processes import SIBLINGS
 from p2pfs.gateway.common.ttl_cache import TtlCache, now_s
 from p2pfs.ledger.rows import ABSENT, MAX_SEQ, MIN_VERSION, NEWCOMER, Origin, RowKey, SourceRow, Txn
 from p2pfs.s3_formats import checks
@@ -227,7 +227,7 @@ class Backend:
             return settings, current, current
         candidates: Iterable[Object | None] = older
         if settings.versioning and (version_id == rows.NULL_VERSION or rows.is_foreign_id(version_id)):
-            if number := self._ledger.rows(allow_stale=True, alias=(bucket, key, version_id)).get("alias"):
+            if number := self._ledger.rows(RowQuery(alias=(bucket, key, version_id)), allow_stale=True).alias:
                 settings, (current, *older) = self.read_rows(bucket, *version_row_keys(bucket, key, f"{number:016x}"))
                 if found := next((it for it in (current, *older) if it and it.version_id == version_id), None):
                     return settings, current, found
@@ -262,9 +262,9 @@ class Backend:
 
     def list_versions(self, bucket: str, key: str, before: int, limit: int, until: str | None) -> Listed:
         """Return the next versions from one snapshot of the node's replica, as `read_versions` does."""
-        response = self._ledger.rows(allow_stale=True, versions=(bucket, key, before, limit, until))
-        page = response["versions"]
-        return Listed(list(zip(to_objects(page), (row[-1] for row in page), strict=True)), response["has_more"])
+        response = self._ledger.rows(RowQuery(versions=(bucket, key, before, limit, until)), allow_stale=True)
+        page = response.versions
+        return Listed(list(zip(to_objects(page), (row[-1] for row in page), strict=True)), response.has_more)
 
     def history(self, bucket: str, key: str, before: int = ALL_VERSIONS, page_size: int = KEY_PAGE) -> Iterator[Object]:
         """Yield a key's versions with IDs below `before`, newest first, whether they are current or not."""
@@ -471,7 +471,7 @@ def _put_once(state: KeyState, new: Object, confirmed_ms: Callable[[], int | Non
     raise S3Error("AccessDenied", "The role of this access key cannot overwrite an object", Key=new.key)
 
 
-def _at_least(lock: Lock, wanted: Lock, confirmed_ms: Callable[[], int | None]) -> dict[str, Any]:
+def _at_least(lock: Lock, wanted: Lock, confirmed_ms: Callable[[], int | None]) -> Lock:
     """Return a lock that protects as `lock` and `wanted` do. Raises AccessDenied if that takes another mode."""
     hold = {"hold": True} if wanted.get("hold") else {}
     if "mode" not in wanted or (lock.get("mode") in (wanted["mode"], COMPLIANCE) and lock["until"] >= wanted["until"]):

@@ -16,7 +16,7 @@ from p2pfs.formats.crypt import part_binding, segments
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 from p2pfs.formats.crypt.segments import Cipher, Segment
 from p2pfs.gateway.common.node_api.uploads import ChunkSource
-from p2pfs.gateway.http.threads import SPOOL, compute
+from p2pfs.gateway.http.threads_and_buffers import SPOOL, compute
 from p2pfs.net.pacing.spool import Backlog
 
 CHUNKER = "fixed-1MiB"

@@ -1,7 +1,7 @@
 """The upload of one object or part, from its first byte to the commit of its row (`content/upload.py`).
 
-Callers see one way to write. Below it, a body of one leaf waits for its commit and then shares a WRITE with others, the
-node reads a plain body from the client's socket, and anything else is streamed to it.
+Callers see one way to write. Below it, a body of one leaf waits for its commit and then shares a request with others,
+the node reads a plain body from the client's socket, and anything else is streamed to it.
 """
 
 from __future__ import annotations
@@ -14,17 +14,16 @@ from typing import Protocol
 
 from p2pfs import errors, green
 from p2pfs.base.batcher import Batcher
+from p2pfs.buckets.gateway_verbs import WRITEOBJECTS, Part, SmallPut, SmallPutResult, UploadRequest
 from p2pfs.buckets.rows import Object, ObjectContent, parse_object
-from p2pfs.buckets.uploads import Part, SmallPut, SmallPutResult, UploadRequest
 from p2pfs.formats.crypt.segments import ciphertext_size
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.json_records import decode
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.encrypted_content import CHUNKER, Encryptor
 from p2pfs.gateway.buckets.sse_c import CustomerKey
 from p2pfs.gateway.common.node_api.uploads import ChunkSource, UploadStream
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.upload_body import Upload
+from p2pfs.gateway.common.upload_body import UploadBody
 from p2pfs.gateway.http.body import Body, Decoder
 from p2pfs.ledger.rows import RowKey, Txn, weight
 from p2pfs.net.pacing.budget import Budget
@@ -78,7 +77,7 @@ class ObjectUpload(contextlib.ExitStack):
 
     def write_body(self, body: Body, payload: CheckedContent, template: Object, key: sse.Key | None) -> Object:
         """Write a request's body, encrypted if there is a key, and verify its checksums."""
-        reader, small = Upload(body, content=payload), self._small_objects
+        reader, small = UploadBody(body, content=payload), self._small_objects
         if small is not None and small.admits(size := _batched_size(payload, key)):
             self.unsent = plain = reader.read_all(lambda: self.enter_context(small.reserved(size)))
             obj = template.replace(size=size, etag=payload.digests["MD5"].hex())
@@ -185,8 +184,8 @@ class SmallObjects:
         body = object_batch.pack([
             (put._asdict() | {"origin": put.origin and put.origin._asdict()}, content) for put, content in items
         ])
-        results = wire.parse_json(self._node.transport.call("WRITE", body), list)
-        return [_outcome(put, decode(SmallPutResult, it)) for (put, _), it in zip(items, results, strict=True)]
+        results = self._node.transport.call(WRITEOBJECTS, None, body)
+        return [_outcome(put, it) for (put, _), it in zip(items, results, strict=True)]
 
 
 def _weight(item: tuple[SmallPut, bytes]) -> int:

@@ -7,11 +7,12 @@ from collections.abc import Iterator
 
 from p2pfs import green
 from p2pfs.base.batcher import Batcher
+from p2pfs.buckets.gateway_verbs import READOBJECTS, LeafRequest, Lookup
 from p2pfs.buckets.rows import WireRow
 from p2pfs.formats.ipld.cid import CID, RAW
-from p2pfs.gateway.common.node_api.downloads import LeafRange
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.streaming import NodeRange
+from p2pfs.pins.gateway_verbs import Range
 from p2pfs.protocol import object_batch, wire
 
 MAX_BATCHES_IN_FLIGHT = 4
@@ -30,10 +31,10 @@ class ObjectReads:
     def __init__(self, node: NodeClient) -> None:
         self._node = node
         group = green.Group("object-reads")
-        self._reads: Batcher[tuple[str, str, bool], tuple[WireRow | None, bytes | None]] = Batcher(
+        self._reads: Batcher[Lookup, tuple[WireRow | None, bytes | None]] = Batcher(
             group, "read", self._read_batch, MAX_READ_BATCH, MAX_BATCHES_IN_FLIGHT, min_batch=READ_BATCH_THRESHOLD
         )
-        self._leaves: Batcher[tuple[LeafRange, socket.socket], int] = Batcher(
+        self._leaves: Batcher[tuple[LeafRequest, socket.socket], int] = Batcher(
             group, "leaves", node.downloads.send_leaves, wire.MAX_BLOCK, MAX_BATCHES_IN_FLIGHT,
             lambda item: max(MIN_LEAF_WEIGHT, item[0][1]),
         )
@@ -44,8 +45,8 @@ class ObjectReads:
         """
         return self._reads.submit((bucket, key, with_content), TIMEOUT_S)
 
-    def _read_batch(self, requests: list[tuple[str, str, bool]]) -> list[tuple[WireRow | None, bytes | None]]:
-        results = object_batch.unpack(self._node.transport.call("OBJECTS", wire.dump_json(requests)))
+    def _read_batch(self, requests: list[Lookup]) -> list[tuple[WireRow | None, bytes | None]]:
+        results = object_batch.unpack(self._node.transport.call(READOBJECTS, requests))
         return [(row, None if data is None else bytes(data)) for row, data in results]
 
     def content(self, ref: str, size: int, offset: int, length: int) -> Iterator[bytes]:
@@ -57,8 +58,8 @@ class ObjectReads:
         def send_to(client: socket.socket, head: bytes) -> int:
             # A batch waits for no client, so the leaf would be read again for what does not fit in the socket's buffer.
             fits = length < client.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
-            leaf = (ref, size, offset, length, head.decode("latin-1")) if head else (ref, size, offset, length)
+            leaf = ref, size, offset, length, head.decode("latin-1")
             sent = self._leaves.submit((leaf, client), TIMEOUT_S) if fits else 0
-            return sent or self._node.downloads.send_direct(ref, offset, length, client, head)
+            return sent or self._node.downloads.send_direct(Range(offset, length, ref), client, head)
 
         return NodeRange(self._node.downloads.node_range(ref, offset, length).request, send_to)

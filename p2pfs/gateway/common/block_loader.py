@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from itertools import chain, islice
 from typing import NamedTuple
 
-from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs import errors
+from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.streaming import PieceFactory, RangeBody
@@ -29,6 +31,18 @@ def load(node: NodeClient, cid: CID) -> bytes:
     if len(data) <= MAX_CACHED_BLOCK_BYTES:
         _cache.put(key, data, len(data), math.inf)  # also after a hit, so that the least recently used go first
     return data
+
+
+def prefetch(node: NodeClient, cids: Iterable[CID]) -> None:
+    """Cache the branches among these with few requests. `load` fetches those that this misses, and reports errors."""
+    wanted = [  # READS returns only raw blocks
+        CID(RAW, cid.multihash) for cid in cids
+        if cid.codec == DAG_PB and not cid.is_identity and _cache.get(cid.multihash.hex()) is None
+    ]
+    for first in range(0, len(wanted), BATCH_BLOCKS):
+        with contextlib.suppress(errors.NotFound, errors.Unavailable, errors.Corrupt):
+            for cid, data in node.downloads.small_blocks(wanted[first : first + BATCH_BLOCKS]).items():
+                _cache.put(cid.multihash.hex(), data, len(data), math.inf)
 
 
 class SmallBlock(NamedTuple):

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
-from typing import Any
 
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.access.principal import Principal
-from p2pfs.buckets.folder_scan import Scan
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import MAX_ORIGIN_CHARS, Origin
+from p2pfs.pins.gateway_verbs import BROWSE, BrowsedPage, BrowseRequest, Scan
 
 
 class Checks(ABC):
@@ -86,20 +85,15 @@ class CallerNode(NodeClient):
 
     def __init__(self, node: NodeClient, request: Request, principal: Principal, checks: Checks) -> None:
         vars(self).update(vars(node))  # shares its connections and caches
-        self.principal, self.checks = principal, checks
+        self.principal, self.checks, self._key_id = principal, checks, principal.key_id
         self.confirm_caller: Callable[[], object] = bool
         """Raises if the caller has lost its rights. A slow download of a folder must not go on to later files."""
         if principal.access_key or principal.user:
             address = (request.remote_addr or "")[:MAX_ORIGIN_CHARS]
             self.origin = Origin("", principal.access_key, address, user=principal.user)
 
-    def _ask_shares(self, **request: Any) -> list[dict[str, Any]]:
-        """Name the caller's access key, so that its links end with it."""
-        return super()._ask_shares(**request, key_id=self.principal.key_id)
-
-    def browse(self, scan: Scan, bucket: str = "", state: str = "live") -> tuple[list[dict[str, Any]], str | None]:
-        """Return what the caller may list of a page of pins or of a bucket's objects, and the start of the next page.
-        """
+    def browse(self, scan: Scan, bucket: str = "", state: str = "live") -> BrowsedPage:
+        """Return what the caller may list of a page of pins or of a bucket's objects."""
         self.confirm_caller()
         if bucket:
             action = "ListBucket" if state == "live" else "ListBucketVersions"
@@ -107,9 +101,8 @@ class CallerNode(NodeClient):
             prefix = self.checks.authorize_listing(action, bucket, scan.folder + scan.begins, delimiter)
             scan = scan._replace(begins=prefix.removeprefix(scan.folder))
         elif self.principal.is_limited:
-            return [], None
-        page = self.transport.query("BROWSE", {**scan._asdict(), "bucket": bucket, "state": state})
-        return page["entries"], page["next"]
+            return BrowsedPage([], None)
+        return self.transport.call(BROWSE, BrowseRequest(scan, bucket, state))
 
     def require_token(self, what: str) -> None:
         """Raise Forbidden if the caller is anonymous."""

@@ -9,12 +9,13 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.access import sessions
+from p2pfs.access import temporary_credentials
 from p2pfs.access.principal import Principal
 from p2pfs.access.revocations import KEY_LEASE_S, LOGIN_LEASE_S
-from p2pfs.access.sessions import Audience, Claims, Session
+from p2pfs.access.temporary_credentials import Audience, Claims, Session
+from p2pfs.access.verbs import KEYSECRET, NOTE_KEY_USE, VERIFYTOKEN, ByKey, ByToken, SecretRequest
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.siblings import SIBLINGS
+from p2pfs.gateway.common.sibling_processes import SIBLINGS
 from p2pfs.gateway.common.ttl_cache import TtlCache, now_s
 
 log = logging.getLogger(__name__)
@@ -61,7 +62,7 @@ class Credentials:
 
         Another service's token is ignored, because SDKs send whatever is left in AWS_SESSION_TOKEN.
         """
-        if not token.startswith(sessions.PREFIX):
+        if not token.startswith(temporary_credentials.PREFIX):
             return self._key(access_key).signer
         signer = self._session(token, "s3")
         if signer.principal.id != access_key:
@@ -70,11 +71,11 @@ class Credentials:
 
     def bearer(self, token: str) -> Principal:
         """Return the holder of a token or of a console's session. Raises IdentityRefused."""
-        if token.startswith(sessions.PREFIX):
+        if token.startswith(temporary_credentials.PREFIX):
             return self._session(token, "console").principal
         cache_key = SIBLINGS.cache_key(token)
         if (principal := self._tokens.get(cache_key)) is None:
-            start_s, claims = now_s(), self._node.access.admit(token)
+            start_s, claims = now_s(), self._node.transport.call(VERIFYTOKEN, ByToken(token))
             principal = Principal(claims.role, claims.id, claims.user, doubt=claims.doubt)
             # A doubt grants nothing that a lease covers, and may have taken longer than one.
             lease_end_s = (now_s() if claims.doubt else start_s) + LOGIN_LEASE_S
@@ -97,7 +98,7 @@ class Credentials:
         expires = int(min(expires, key.signer.principal.expires or expires))
         self.note_use(parent)
         nonce = f"{secrets.token_hex(8)} {subject}".rstrip()
-        return sessions.issue(key.session_key, Claims(audience, parent, expires, user, nonce), policy)
+        return temporary_credentials.issue(key.session_key, Claims(audience, parent, expires, user, nonce), policy)
 
     def note_use(self, access_key: str) -> None:
         """Record an authenticated use in the background, if the node asked for that when the key was fetched."""
@@ -108,7 +109,7 @@ class Credentials:
 
     def _record_use(self, access_key: str) -> None:
         try:
-            self._node.access.record_key_use(access_key)
+            self._node.transport.call(NOTE_KEY_USE, ByKey(access_key))
         except errors.P2pfsError as error:  # the node asks again when the entry has expired
             log.info("cannot record the use of the access key %s: %s", access_key, error)
 
@@ -120,9 +121,9 @@ class Credentials:
         return signer
 
     def _verify(self, token: str, audience: Audience) -> tuple[Signer, float]:
-        claims, _ = sessions.parse(token)
+        claims, _ = temporary_credentials.parse(token)
         key = self._key(claims.parent)
-        session, lease_end_s = sessions.verify(key.session_key, token), key.lease_end_s
+        session, lease_end_s = temporary_credentials.verify(key.session_key, token), key.lease_end_s
         principal = session.principal(key.signer.principal)
         left_ms = min(claims.expires, principal.expires or claims.expires) * 1000 - self._node.ledger.stamp_ms()
         if left_ms <= 0:
@@ -147,13 +148,13 @@ class Credentials:
     def _fetch(self, access_key: str, login: str | None = None) -> _Key:
         lease_end_s = now_s() + KEY_LEASE_S
         try:
-            found = self._node.access.signer(access_key, login)
+            found = self._node.transport.call(KEYSECRET, SecretRequest(access_key, login))
         except errors.NotFound:
             raise UnknownKey("this access key does not exist") from None
+        key = found.key
         principal = Principal(
-            found["role"], access_key=found["access_key"], buckets=tuple(found["buckets"]), prefix=found["prefix"],
-            expires=found["expires"], is_confined=found["is_confined"],
-            key_id=found.get("id", ""),  # a node of 0.9.0 sends none
+            key.role, access_key=key.access_key, buckets=tuple(found.buckets), prefix=key.prefix, expires=key.expires,
+            is_confined=found.is_confined, key_id=found.id,
         )
-        signer = Signer(principal, found["secret_key"])
-        return _Key(signer, bytes.fromhex(found["session_key"]), found["is_use_due"], lease_end_s)
+        signer = Signer(principal, found.secret_key)
+        return _Key(signer, bytes.fromhex(found.session_key), found.is_use_due, lease_end_s)

@@ -9,12 +9,8 @@ from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
 from p2pfs.access.principal import ANONYMOUS
-from p2pfs.gateway.common.authentication import PRINCIPAL
-
-
-class ConditionFailed(errors.Refused):
-    """An `If-Match` or `If-None-Match` precondition failed."""
-
+from p2pfs.gateway.common.token_auth import PRINCIPAL
+from p2pfs.gateway.http.conditional import ConditionFailed
 
 STATUS: dict[type[errors.P2pfsError], int] = {
     errors.P2pfsError: 500,

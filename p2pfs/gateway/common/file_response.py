@@ -8,7 +8,6 @@ import secrets
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from werkzeug.http import quote_etag
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors
@@ -114,8 +113,3 @@ def _multipart(read: Read, spans: list[ByteRange], size: int, content_type: str)
     response.content_type = f"multipart/byteranges; boundary={boundary}"
     response.content_length = sum(map(len, heads)) + sum(stop - start for start, stop in spans) + len(trailer)
     return response
-
-
-def set_etag(response: Response, etag: str, weak: bool = False) -> None:
-    """Set the Etag header, adding the quotes."""
-    response.headers["Etag"] = quote_etag(etag, weak)

@@ -64,15 +64,3 @@ def error_page(error: errors.P2pfsError, accept: str) -> Response:
 def accepts_html(accept: str) -> bool:
     """Return whether the client accepts HTML, which indicates a browser."""
     return "text/html" in accept[:MAX_ACCEPT_CHARS].lower()
-
-
-def size_text(size: int) -> str:
-    """Format a byte count for display, such as 1.5 MiB."""
-    if size < 1024:
-        return f"{size} B"
-    value, unit = size / 1024, "KiB"
-    for larger in ("MiB", "GiB", "TiB", "PiB"):
-        if value < 1023.95:
-            break
-        value, unit = value / 1024, larger
-    return f"{value:.1f} {unit}" if value < 100 else f"{value:.0f} {unit}"

@@ -10,9 +10,9 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.access.principal import Principal
-from p2pfs.gateway.common.authentication import Authenticator
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.gateway.common.token_auth import Authenticator
 from p2pfs.protocol import rights
 from p2pfs.protocol.rights import Right
 

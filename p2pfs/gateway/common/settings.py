@@ -17,7 +17,7 @@ class OidcSettings(TypedDict, total=False):
 
 
 class GatewaySettings(TypedDict):
-    """Written by `node/gateway_process.py`. Most fields are options of the same name."""
+    """Written by `node/gateway_supervisor.py`. Most fields are options of the same name."""
 
     section: str
     """What this process serves: `gateway`, `share`, `s3` or `website`."""

@@ -12,13 +12,12 @@ from collections.abc import Callable, Iterator
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
-from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.http.body import Body, Decoder
-from p2pfs.gateway.http.conditional import Validators, failed_precondition
-from p2pfs.gateway.http.gather import gather
-from p2pfs.gateway.http.threads import compute
+from p2pfs.gateway.http.body import Body, Decoder, gather
+from p2pfs.gateway.http.conditional import ConditionFailed, Validators, failed_precondition
+from p2pfs.gateway.http.threads_and_buffers import compute
 from p2pfs.net.pacing.sending import Chunks
+from p2pfs.pins.verbs import PAGE, PageRequest
 from p2pfs.protocol import wire
 
 DIGEST = re.compile(r"(?:^|[,\s])sha-256=:([0-9A-Za-z+/]{43}=):", re.IGNORECASE)
@@ -28,7 +27,7 @@ _locked_names: set[str] = set()
 """The names that have a conditional write in progress."""
 
 
-class Upload:
+class UploadBody:
     """A request body as a file object.
 
     EOF is reported only after all checks pass. A store that never reaches EOF creates no pin.
@@ -134,7 +133,7 @@ def conditional_write(request: Request, node: NodeClient, name: str) -> Iterator
         raise errors.UsageError("a conditional request requires a name")
 
     def check() -> None:
-        newest = next(iter(node.catalog.pin_page(1, name=name).pins), None)
+        newest = next(iter(node.transport.call(PAGE, PageRequest(1, name=name)).pins), None)
         cid = "" if newest is None else str(newest.cid)
         failed = failed_precondition(request.headers, Validators(cid) if cid else None, is_read=False)
         if failed == "If-None-Match":

@@ -11,11 +11,13 @@ from p2pfs import errors
 from p2pfs.buckets import lifecycle, object_lock
 from p2pfs.buckets.names import split_name
 from p2pfs.buckets.rows import BucketInfo
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, delete_all
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, selection
-from p2pfs.gateway.files.file_rows import BY_CID, FileRow, name_in, pin_name
+from p2pfs.gateway.files.file_entries import BY_CID, FileRow, name_in, pin_name
+from p2pfs.pins.gateway_verbs import REPIN, UNPINS, RepinRequest, UnpinRequest
 from p2pfs.s3_formats.error_codes import S3Error
 
 PINS_PER_REQUEST = 100
@@ -97,7 +99,7 @@ class _Plan:
         self._bucket = cache(self._backend.bucket)
         self._objects: defaultdict[str, list[DeleteOp]] = defaultdict(list)
         self._pins: list[tuple[str, str | None]] = []
-        self._entries: defaultdict[str, list[tuple[str, str | None]]] = defaultdict(list)
+        self._entries: defaultdict[str, list[tuple[str, CID | None]]] = defaultdict(list)
 
     def add(self, row: FileRow) -> None:
         if row.kind == "object":
@@ -119,8 +121,8 @@ class _Plan:
         """Any content can be opened by its CID, but only an unnamed pin is deleted by it."""
         if row.removed or pin_name(row):
             return not row.removed
-        pin = row.cid and self._node.catalog.one_pin("", row.cid)
-        return pin is not None and "until" not in pin
+        pin = row.cid and self._node.one_pin("", row.cid)
+        return pin is not None and pin.until is None
 
     def _add_object(self, row: FileRow, bucket: str, key: str) -> None:
         versioning = self._bucket(bucket).versioning
@@ -156,12 +158,14 @@ class _Plan:
     def apply(self, is_dry_run: bool) -> float | None:
         """Delete what was added, and return the time until which the pins can be restored."""
         if is_dry_run:
-            return self._node.catalog.unpin_exactly([], is_dry_run=True) if self._pins else None
+            return self._node.transport.call(UNPINS, UnpinRequest([], dry_run=True)) if self._pins else None
         until = None
         for name, changes in self._entries.items():
-            self._node.catalog.repin(name, "admin", changes=changes)
+            self._node.transport.call(REPIN, RepinRequest(name, "admin", changes=changes))
         for start in range(0, len(self._pins), PINS_PER_REQUEST):
-            until = self._node.catalog.unpin_exactly(self._pins[start : start + PINS_PER_REQUEST], is_dry_run=False)
+            until = self._node.transport.call(
+                UNPINS, UnpinRequest(self._pins[start : start + PINS_PER_REQUEST], dry_run=False)
+            )
         for bucket, ops in self._objects.items():
             for outcome in delete_all(self._node.ledger, self._backend, bucket, ops):
                 if isinstance(outcome, S3Error):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 import tarfile
 from collections.abc import Callable, Iterator, Sequence
@@ -17,15 +16,18 @@ from p2pfs.buckets.names import SCHEME, split_name
 from p2pfs.formats.ipld.directory import DirEntry
 from p2pfs.gateway.common import block_loader, file_names, tar_response
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.common.error_status import ConditionFailed
-from p2pfs.gateway.common.file_response import add_sandbox, respond, set_etag
+from p2pfs.gateway.common.file_response import add_sandbox, respond
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.tar_response import Piece, TarPath
 from p2pfs.gateway.files import lookup, selection
-from p2pfs.gateway.files.file_rows import BY_CID, EncryptedRow, FileRow, is_folder, last_segment, name_in
-from p2pfs.gateway.files.row_sources import all_rows
-from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition
+from p2pfs.gateway.files.entry_sources import all_rows
+from p2pfs.gateway.files.file_entries import BY_CID, EncryptedRow, FileRow, is_folder, last_segment, name_in
+from p2pfs.gateway.http.conditional import (
+    Validators,
+    is_not_modified,
+)
 from p2pfs.gateway.http.streaming import CompositeBody
+from p2pfs.shares.share_transfer import version_of
 
 _LACKS_CHARSET = re.compile(r"text/(?!html|xml|.*charset=).*[^;\s]", re.IGNORECASE)
 """Browsers and S3 clients upload text so. HTML and XML name their encoding themselves."""
@@ -54,22 +56,20 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
             raise errors.Unavailable(f"the content cannot be read at the moment: {error}") from None
         return judge(head, size <= file_names.SNIFF_BYTES)
 
-    failed = failed_precondition(request.headers, Validators(etag), is_read=True)
-    if failed is not None and failed not in NOT_MODIFIED:
-        raise ConditionFailed(f"{failed} does not hold: the ETag is {etag}")
+    is_cached = is_not_modified(request.headers, Validators(etag))
     stored, encoding = row.content_type or "", "" if is_download else row.content_encoding or ""
-    is_shown = not (failed or is_download or encoding or "Range" in request.headers)
+    is_shown = not (is_cached or is_download or encoding or "Range" in request.headers)
     if is_shown and _LACKS_CHARSET.fullmatch(stored) and sniff(file_names.is_utf8_text):
         stored += "; charset=utf-8"  # otherwise a browser assumes a legacy encoding
     content_type = stored or partial(sniff, file_names.type_by_content)
-    response = Response(status=304) if failed else respond(request, read, size, content_type, etag, encoding)
-    set_etag(response, etag)
+    response = Response(status=304) if is_cached else respond(request, read, size, content_type, etag, encoding)
+    response.set_etag(etag)
     return sandboxed(response, "attachment" if is_download else "inline", last_segment(row.path))
 
 
 def opaque_etag(row: FileRow) -> str:
-    """Return an ETag that hides the CID, which outlasts a credential wherever anonymous clients may read /ipfs/."""
-    return hashlib.sha256(f"share {row.cid}".encode()).hexdigest()[:32]
+    """Return an ETag that hides the CID."""
+    return version_of(row.cid)
 
 
 def sandboxed(response: Response, disposition: str, name: str) -> Response:

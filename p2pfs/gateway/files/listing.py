@@ -12,13 +12,12 @@ from p2pfs import errors
 from p2pfs.buckets.folder_scan import MAX_WORK
 from p2pfs.buckets.names import SCHEME
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.dag import entries_from
 from p2pfs.formats.ipld.directory import DirEntry
-from p2pfs.formats.ipld.directory_pages import entries_from
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.files import lookup, row_sources
-from p2pfs.gateway.files.file_rows import BY_CID, FILE_MARK, FileRow, entry_row, is_folder, pin_name, relative_to
-from p2pfs.gateway.files.row_sources import (
+from p2pfs.gateway.files import entry_sources, lookup
+from p2pfs.gateway.files.entry_sources import (
     Filter,
     Page,
     Source,
@@ -27,6 +26,7 @@ from p2pfs.gateway.files.row_sources import (
     parse_position,
     read_page,
 )
+from p2pfs.gateway.files.file_entries import BY_CID, FILE_MARK, FileRow, entry_row, is_folder, pin_name, relative_to
 
 MAX_ROWS = 1000
 MAX_SORTED_ROWS = 2000
@@ -119,15 +119,15 @@ def _read_all(found: Sources) -> list[FileRow]:
 
 
 def _open(node: CallerNode, path: str, selected: Filter) -> tuple[Folder, Sources]:
-    pins = partial(row_sources.names, node, "", path, selected)
+    pins = partial(entry_sources.names, node, "", path, selected)
     if path in ("", SCHEME):
         has_pins = not path and not node.principal.is_limited
         return Folder(path, "top", has_pins), [*_buckets(node, selected, pins), *(
-            [("unnamed", partial(row_sources.unnamed_pins, node, selected))] if has_pins else []
+            [("unnamed", partial(entry_sources.unnamed_pins, node, selected))] if has_pins else []
         )]
     if place := lookup.in_bucket(node, path):
         bucket = place.bucket.name
-        objects = partial(row_sources.names, node, bucket, place.key, selected)
+        objects = partial(entry_sources.names, node, bucket, place.key, selected)
         is_within_prefix = place.key.startswith(node.principal.prefix)
         is_writable = is_within_prefix or node.checks.may("PutObject", bucket, f"{place.key}file")
         is_versioned = place.bucket.versioning == "Enabled" and node.checks.may("GetBucketVersioning", bucket)
@@ -136,7 +136,7 @@ def _open(node: CallerNode, path: str, selected: Filter) -> tuple[Folder, Source
     found: Sources = [] if path.startswith(BY_CID) else [("names", pins)]
     stored = pinned and lookup.entry_at(node, pinned)
     if stored and stored.type == "folder" and selected.state == "live":
-        found.insert(0, ("entries", partial(row_sources.directory, node, stored._replace(path=path), selected)))
+        found.insert(0, ("entries", partial(entry_sources.directory, node, stored._replace(path=path), selected)))
     if pinned is None:
         return Folder(path, "prefix", True), found
     name = pin_name(pinned.pin)
@@ -149,12 +149,12 @@ def _buckets(node: CallerNode, selected: Filter, pins: Source) -> Iterator[tuple
     """Yield the buckets and the pins, and in a search the objects of each bucket. Pins outlast a lost ledger."""
     def buckets(position: str, limit: int) -> Page:
         with contextlib.suppress(errors.Unready):
-            return row_sources.buckets(node, selected, position, limit)
+            return entry_sources.buckets(node, selected, position, limit)
         return [], None
 
     def objects(bucket: str, position: str, limit: int) -> Page:
         try:
-            return row_sources.names(node, bucket, "", selected, position, limit)
+            return entry_sources.names(node, bucket, "", selected, position, limit)
         except errors.Forbidden:
             if node.principal.is_anonymous:
                 raise
@@ -165,7 +165,7 @@ def _buckets(node: CallerNode, selected: Filter, pins: Source) -> Iterator[tuple
     yield "names", pins
     if selected.is_recursive:
         with contextlib.suppress(errors.Unready):
-            for bucket in row_sources.visible_buckets(node):
+            for bucket in entry_sources.visible_buckets(node):
                 yield f"objects/{bucket.name}", partial(objects, bucket.name)
 
 
@@ -196,9 +196,9 @@ def _removed(node: CallerNode, place: lookup.InPin) -> Iterator[tuple[str, DirEn
 def _all_entries(node: CallerNode, place: lookup.InPin) -> Iterator[tuple[DirEntry, str]]:
     """Yield the folder's entries in each version in which it differs, the current one first."""
     read: set[CID] = set()
-    for pin in node.catalog.versions_page(pin_name(place.pin), MAX_VERSIONS, None, False)[0]:
-        root = entry_row(node, pin_name(place.pin), CID.parse(pin["cid"]), None)
+    for pin in node.versions_page(pin_name(place.pin), MAX_VERSIONS)[0]:
+        root = entry_row(node, pin_name(place.pin), pin.cid, None)
         row = root.type == "folder" and lookup.entry_at(node, place._replace(pin=root))
         if row and row.cid and row.type == "folder" and row.cid not in read:
             read.add(row.cid)
-            yield from ((it, pin["cid"]) for it in entries_from(partial(block_loader.load, node), row.cid, b""))
+            yield from ((it, str(pin.cid)) for it in entries_from(partial(block_loader.load, node), row.cid, b""))

@@ -6,7 +6,6 @@ import contextlib
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.buckets.folder_scan import Scan
 from p2pfs.buckets.names import SCHEME, split_name
 from p2pfs.buckets.rows import BucketInfo
 from p2pfs.catalog.pins import MAX_NAME_BYTES
@@ -15,7 +14,7 @@ from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.files.file_rows import (
+from p2pfs.gateway.files.file_entries import (
     BY_CID,
     FileRow,
     entry_row,
@@ -25,6 +24,7 @@ from p2pfs.gateway.files.file_rows import (
     pin_name,
     pin_row,
 )
+from p2pfs.pins.gateway_verbs import Scan
 from p2pfs.s3_formats.error_codes import S3Error
 
 
@@ -67,7 +67,7 @@ def in_bucket(node: CallerNode, path: str) -> InBucket | None:
 def removed_pin(node: CallerNode, name: str) -> FileRow | None:
     """Return the version to restore if all versions of a name are removed."""
     entries = node.browse(Scan("", 1, begins=name, is_recursive=True), state="removed")[0]
-    return next((pin_row(node, name, it) for it in entries if it["key"] == name), None)
+    return next((pin_row(node, name, it.pin) for it in entries if it.pin and it.key == name), None)
 
 
 def in_pin(node: CallerNode, path: str) -> InPin | None:
@@ -83,8 +83,8 @@ def in_pin(node: CallerNode, path: str) -> InPin | None:
         entries = node.browse(Scan("", 1, begins=name[:end], is_recursive=True))[0]
         if not entries:
             break  # no longer name exists either, so the work does not grow with the depth of the path
-        if entries[0]["key"] == name[:end] and name[end:] != "/":  # `a//` is not the pin `a`
-            pin = pin_row(node, name[:end], entries[0])
+        if entries[0].pin and entries[0].key == name[:end] and name[end:] != "/":  # `a//` is not the pin `a`
+            pin = pin_row(node, name[:end], entries[0].pin)
             if pin.type == "folder" or name[:end] == name_in(path):
                 found = InPin(pin, name[end + 1 :])
     return found
@@ -148,5 +148,5 @@ def _pin_version(node: CallerNode, path: str, root: CID) -> FileRow | None:
     if place is not None and place.inner:
         return entry_at(node, place, root)
     name = name_in(path) if place is None else pin_name(place.pin)
-    pin = node.catalog.one_pin(name, root)
-    return pin_row(node, name, pin) if pin and not ("until" in pin and node.principal.is_anonymous) else None
+    pin = node.one_pin(name, root)
+    return pin_row(node, name, pin) if pin and not (pin.until and node.principal.is_anonymous) else None

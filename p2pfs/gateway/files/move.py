@@ -13,17 +13,18 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.buckets import encryption, lifecycle
-from p2pfs.buckets.folder_scan import Scan
 from p2pfs.buckets.names import SCHEME, split_name
 from p2pfs.buckets.rows import BucketInfo
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.directory import check_name
 from p2pfs.formats.redundancy import Coding, Redundancy
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.files import lookup, selection
-from p2pfs.gateway.files.file_rows import BY_CID, FileRow, file_path, is_folder, last_segment, name_in, pin_name
+from p2pfs.gateway.files.file_entries import BY_CID, FileRow, file_path, is_folder, last_segment, name_in, pin_name
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
+from p2pfs.gateway.http.conditional import ConditionFailed
+from p2pfs.pins.gateway_verbs import REPIN, RepinRequest, Scan
 from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.checks import check_key
 from p2pfs.s3_formats.error_codes import S3Error
@@ -118,7 +119,7 @@ class _Plan:
         self._redundancy_of = cache(node.ledger.bucket_policy)
         self._targets: set[str] = set()
         self._steps: list[tuple[FileRow, Callable[[], object]]] = []
-        self._entries: defaultdict[FileRow, list[tuple[str, str | None]]] = defaultdict(list)
+        self._entries: defaultdict[FileRow, list[tuple[str, CID | None]]] = defaultdict(list)
 
     def add(self, row: FileRow) -> None:
         with self._or_skip(row):
@@ -157,7 +158,7 @@ class _Plan:
 
     def apply(self) -> None:
         for pin, changes in self._entries.items():
-            self._node.catalog.repin(pin_name(pin), "admin", changes=changes, base=str(pin.cid))
+            self._node.transport.call(REPIN, RepinRequest(pin_name(pin), "admin", changes=changes, base=pin.cid))
         for row, step in self._steps:
             with self._or_skip(row):
                 step()
@@ -226,9 +227,9 @@ class _Plan:
                 raise errors.Refused(f"a pin cannot become part of the stored directory {pin_name(place.pin)!r}")
         if row.type == "folder" and node.browse(Scan(f"{target}/", 1))[0]:  # those pins would hide its entries
             raise errors.Refused(f"{target!r} already exists")
-        rename = partial(node.catalog.repin, pin_name(row), "admin", to=target)
-        rename(dry_run=True)
-        self._steps.append((row, rename))
+        rename = RepinRequest(pin_name(row), "admin", to=target)
+        node.transport.call(REPIN, rename._replace(dry_run=True))
+        self._steps.append((row, partial(node.transport.call, REPIN, rename)))
 
     def _add_entry(self, row: FileRow, target: str) -> None:
         source, place = lookup.in_pin(self._node, row.path), lookup.in_pin(self._node, file_path(target))
@@ -240,7 +241,7 @@ class _Plan:
             raise errors.Refused(f"it can move only within the stored directory {pin_name(source.pin)!r}")
         for segment in place.inner.split("/"):
             check_name(segment.encode("utf-8", "surrogateescape"))
-        self._entries[source.pin] += [(source.inner, None), (place.inner, str(row.cid))]
+        self._entries[source.pin] += [(source.inner, None), (place.inner, row.cid)]
 
 
 def _losses(node: CallerNode, copy: ObjectCopy, source: BucketInfo, target: BucketInfo) -> Iterator[str]:

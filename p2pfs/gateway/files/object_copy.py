@@ -10,8 +10,8 @@ from p2pfs.buckets import encryption
 from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.copy_by_reference import share_content
 from p2pfs.gateway.buckets.object_upload import ObjectUpload
-from p2pfs.gateway.buckets.shared_content import share_content
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.s3_formats.website_config import REDIRECT_LOCATION
 

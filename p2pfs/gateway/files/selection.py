@@ -8,9 +8,9 @@ from functools import partial
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.files import lookup, row_sources
-from p2pfs.gateway.files.file_rows import BY_CID, FileRow, is_folder, name_in
-from p2pfs.gateway.files.row_sources import Page, Source, read_page
+from p2pfs.gateway.files import entry_sources, lookup
+from p2pfs.gateway.files.entry_sources import Page, Source, read_page
+from p2pfs.gateway.files.file_entries import BY_CID, FileRow, is_folder, name_in
 
 MAX_PATHS = 1000
 ROWS_PER_REQUEST = 1000
@@ -58,16 +58,18 @@ def expand(node: CallerNode, path: str, state: str = "live") -> Source:
 def _read(node: CallerNode, path: str, state: str, position: str, limit: int) -> Page:
     if place := lookup.in_bucket(node, path):
         if is_folder(path):
-            selected = row_sources.Filter(state=state, is_recursive=True)
-            return row_sources.names(node, place.bucket.name, place.key, selected, position, limit)
-        rows, _ = row_sources.names(node, place.bucket.name, "", row_sources.Filter("", place.key, state, True), "", 1)
+            selected = entry_sources.Filter(state=state, is_recursive=True)
+            return entry_sources.names(node, place.bucket.name, place.key, selected, position, limit)
+        rows, _ = entry_sources.names(
+            node, place.bucket.name, "", entry_sources.Filter("", place.key, state, True), "", 1
+        )
         return [row for row in rows if row.path == path], None
     state = "live" if state == "any" else state
     own = [] if position else _itself(node, path, state == "removed")
     if not is_folder(path) or path.startswith(BY_CID):
         return own, None
-    selected = row_sources.Filter(state=state, is_recursive=True)
-    rows, following = row_sources.names(node, "", path, selected, position, limit)
+    selected = entry_sources.Filter(state=state, is_recursive=True)
+    rows, following = entry_sources.names(node, "", path, selected, position, limit)
     return own + rows, following
 
 

@@ -10,13 +10,13 @@ from p2pfs import errors
 from p2pfs.buckets.names import split_name
 from p2pfs.buckets.rows import Object
 from p2pfs.buckets.transactions import ALL_VERSIONS
-from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, selection
-from p2pfs.gateway.files.file_rows import BY_CID, FileRow, name_in, object_row, pin_name, pin_row
+from p2pfs.gateway.files.entry_sources import Page, Source, parse_position, read_page
+from p2pfs.gateway.files.file_entries import BY_CID, FileRow, name_in, object_row, pin_name, pin_row
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
-from p2pfs.gateway.files.row_sources import Page, Source, parse_position, read_page
+from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
 
 
 class History(NamedTuple):
@@ -60,21 +60,21 @@ def _of_object(node: CallerNode, place: lookup.InBucket, position: str, limit: i
 
 
 def _of_pin(node: CallerNode, name: str, is_removed: bool, position: str, limit: int) -> Page:
-    pins, following = node.catalog.versions_page(name, limit, position or None, is_removed)
-    return [pin_row(node, name, it)._replace(version=it["cid"]) for it in pins], following
+    pins, following = node.versions_page(name, limit, position, is_removed)
+    return [pin_row(node, name, it)._replace(version=str(it.cid)) for it in pins], following
 
 
 def _of_entry(node: CallerNode, place: lookup.InPin, position: str, limit: int) -> Page:
     """Return the entry as the versions of its pin have it. Of a run of equal ones, the oldest is listed."""
-    pins, following = node.catalog.versions_page(pin_name(place.pin), limit, position or None, False)
+    pins, following = node.versions_page(pin_name(place.pin), limit, position)
     rows: list[FileRow] = []
     for pin in pins:
-        row = lookup.entry_at(node, place, CID.parse(pin["cid"]))
+        row = lookup.entry_at(node, place, pin.cid)
         if row is None:
             row = FileRow(place.inner.rpartition("/")[2], place.pin.path + place.inner, "file", "entry", removed=True)
         if rows and rows[-1].cid == row.cid:
             rows.pop()
-        rows.append(row._replace(version=pin["cid"], modified=pin["created"]))
+        rows.append(row._replace(version=str(pin.cid), modified=pin.created))
     return rows[:-1] if rows and rows[-1].removed and following is None else rows, following
 
 
@@ -114,9 +114,11 @@ def recover(node: CallerNode, request: RecoverRequest, role: str, is_dry_run: bo
         if row.kind == "object":
             _recover_object(node, backend, row, is_copy=bool(request.version))
         elif row.kind == "pin":
-            node.catalog.repin(pin_name(row), role, version=str(row.cid))
+            node.transport.call(REPIN, RepinRequest(pin_name(row), role, version=row.cid))
         elif (place := lookup.in_pin(node, row.path)) and pin_name(place.pin):
-            node.catalog.repin(pin_name(place.pin), role, changes=[(place.inner, None), (place.inner, str(row.cid))])
+            node.transport.call(
+                REPIN, RepinRequest(pin_name(place.pin), role, changes=[(place.inner, None), (place.inner, row.cid)])
+            )
         else:
             raise errors.Refused(f"{row.path[:200]!r} is part of a version, which cannot be changed")
     examples = [row.path for row in rows[: selection.EXAMPLES]]

@@ -25,7 +25,7 @@ from urllib.parse import unquote
 from wsgiref.types import WSGIEnvironment
 
 from p2pfs import green
-from p2pfs.access import sessions, tokens
+from p2pfs.access import temporary_credentials, tokens
 from p2pfs.access.principal import Principal
 from p2pfs.shares import share_links
 
@@ -38,7 +38,8 @@ MAX_TEXT_CHARS = 1024
 FLUSH_S = 1.0
 """How long a process that stops waits for its last lines to be written."""
 _CREDENTIAL = re.compile(
-    rf"((?:signature|token|#k|%23k)(?:=|%(?:25)*3d)|{tokens.PREFIX}|{sessions.PREFIX}).*", re.IGNORECASE | re.DOTALL
+    rf"((?:signature|token|#k|%23k)(?:=|%(?:25)*3d)|{tokens.PREFIX}|{temporary_credentials.PREFIX}).*",
+    re.IGNORECASE | re.DOTALL
 )
 _SHARE_SECRET = re.compile(rf"^(/*{share_links.URL_PREFIX.strip('/')}/+[^/]{{32}})[^/]+", re.IGNORECASE)
 """Unlike `share_links.redacted`, this also covers a mistyped link."""
@@ -86,7 +87,7 @@ class AccessLog:
         if writer is not None:
             writer.close(wait_s)
 
-    def settle(self, environ: WSGIEnvironment, peer: str, started: float, status: int) -> None:
+    def record_other_lines(self, environ: WSGIEnvironment, peer: str, started: float, status: int) -> None:
         """Log all but a request's own line before the response is sent, so that a slow client keeps only that one."""
         lines = _details(environ)
         environ[DETAILS] = lines[:1]

@@ -11,11 +11,13 @@ import re
 import time
 from collections.abc import Callable, Iterator
 from typing import NamedTuple, Protocol
+from wsgiref.types import WSGIEnvironment
 
+from p2pfs.gateway.http import memory_admission
 from p2pfs.gateway.http.parser import MAX_FIELDS, READ_BYTES, Head, RequestReader
-from p2pfs.gateway.http.scratch import scratch
-from p2pfs.gateway.http.threads import compute
+from p2pfs.gateway.http.threads_and_buffers import SPOOL, compute, scratch
 from p2pfs.net.framed_socket import RECORD_BYTES
+from p2pfs.net.pacing.spool import Backlog
 
 MAX_DRAIN_BYTES = 64 * 1024
 """Up to this much of an unread body is drained to keep the connection alive. With more, the connection is closed."""
@@ -215,3 +217,41 @@ class Body:
     def abandon(self) -> None:
         """Record that a read was interrupted. The end of the body is then unknown, so the connection must be closed."""
         self._is_abandoned = True
+
+
+# --- bodies that are needed as a whole ------------------------------------------------------------------
+
+SMALL_BYTES = 16 * 1024
+"""A body up to this size is not worth a backlog."""
+
+
+def gather(read: Callable[[int], bytes], size: int, on_arrival: Callable[[], object] = bool) -> bytes:
+    """Call `read` until it returns nothing, or `size` bytes have arrived. Raises its errors, and Busy.
+
+    What a slow client has sent so far waits in the spool.
+    `on_arrival` may wait for memory. It is called before a body that is not small leaves the spool.
+    """
+    start = b""
+    while len(start) < min(size, SMALL_BYTES):
+        if not (piece := read(size - len(start))):
+            return start
+        start += piece
+        del piece
+    with contextlib.closing(Backlog(SPOOL)) as backlog:
+        backlog.append(start)
+        del start
+        while len(backlog) < size and (piece := read(size - len(backlog))):
+            backlog.append(piece)
+            del piece
+        on_arrival()
+        return backlog.take(size)
+
+
+def gather_document(environ: WSGIEnvironment, read: Callable[[int], bytes], size: int) -> bytes:
+    """Like `gather`, for a request's body that will be parsed. It stays in the spool until it is the request's turn."""
+    def take_turn() -> None:
+        memory_admission.take_for_document(environ, environ["wsgi.input"].received)
+
+    document = gather(read, size, take_turn)
+    take_turn()
+    return document

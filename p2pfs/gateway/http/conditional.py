@@ -5,6 +5,8 @@ Headers are looked up by their lowercase names.
 
 from __future__ import annotations
 
+import hashlib
+import json
 import re
 from datetime import datetime
 from typing import NamedTuple, Protocol
@@ -47,6 +49,10 @@ class ByteRange(NamedTuple):
         return f"bytes {self.start}-{self.stop - 1}/{size}"
 
 
+class ConditionFailed(errors.Refused):
+    """An `If-Match` or `If-None-Match` precondition failed."""
+
+
 class Unsatisfiable(errors.UsageError):
     """A valid `Range` header selects no bytes (status 416)."""
 
@@ -74,6 +80,14 @@ def failed_precondition(headers: Headers, current: Validators | None, is_read: b
     elif is_read and modified and (date := _parse_date(headers.get(f"{prefix}if-modified-since"))) and modified <= date:
         return "If-Modified-Since"
     return None
+
+
+def is_not_modified(headers: Headers, current: Validators) -> bool:
+    """Return whether a read gets status 304. Raises ConditionFailed for one that gets 412."""
+    failed = failed_precondition(headers, current, is_read=True)
+    if failed is not None and failed not in NOT_MODIFIED:
+        raise ConditionFailed(f"{failed} does not hold: the ETag is {current.etag}")
+    return failed is not None
 
 
 def matches(tags: str, current: Validators, is_strong: bool) -> bool:
@@ -154,3 +168,16 @@ def _clamped_int(digits: str) -> int:
     """Parse a number of any length by clamping it, because `int` rejects more than 4,300 digits."""
     digits = digits.lstrip("0") or "0"
     return int(digits if len(digits) <= _MAX_DIGITS else "9" * _MAX_DIGITS)
+
+
+# --- revisions: they keep an editor from overwriting a change that its user has not seen ----------------
+
+def revision_of(*values: object) -> str:
+    """Return a digest of what an editor shows."""
+    return hashlib.blake2s(json.dumps(values, sort_keys=True).encode(), digest_size=12).hexdigest()
+
+
+def check_revision(seen: str, current: str, subject: str) -> None:
+    """Raise ConditionFailed unless the revisions are equal."""
+    if seen != current:
+        raise ConditionFailed(f"{subject} was changed in the meantime, so nothing was saved; open it again")

@@ -28,14 +28,13 @@ from werkzeug.http import http_date
 
 from p2pfs import errors, green
 from p2pfs.base.fair_share import FairShare
-from p2pfs.gateway.http import memory_turns, metrics
+from p2pfs.gateway.http import memory_admission, metrics
 from p2pfs.gateway.http.access_log import ACCESS_LOG
-from p2pfs.gateway.http.body import Body
-from p2pfs.gateway.http.gather import SMALL_BYTES
+from p2pfs.gateway.http.body import SMALL_BYTES, Body
 from p2pfs.gateway.http.parser import READ_BYTES, Head, RequestReader, TargetTooLong
 from p2pfs.gateway.http.proxies import TLS_VERSION, Proxies
 from p2pfs.gateway.http.streaming import RangeBody, send
-from p2pfs.gateway.http.threads import SPOOL
+from p2pfs.gateway.http.threads_and_buffers import SPOOL
 from p2pfs.net.connection_limits import host_key
 from p2pfs.net.pacing import sending
 from p2pfs.net.pacing.hold_timeout import HoldTimeout
@@ -89,17 +88,16 @@ def refuse_overload(environ: WSGIEnvironment) -> None:
 class HttpServer:
     """Serves a WSGI application on a listening socket."""
 
-    def __init__(
-        self, listener: socket.socket, application: Application, tls: ssl.SSLContext | None = None,
-        max_requests: int = MAX_REQUESTS,
-    ) -> None:
+    def __init__(self, listener: socket.socket, application: Application, tls: ssl.SSLContext | None = None) -> None:
         self.application = application
         self.idle: dict[socket.socket, None] = {}
         """The connections that have no request in flight, oldest first."""
-        self.requests = FairShare(min(MAX_REQUESTS, max_requests))
+        self.requests = FairShare(MAX_REQUESTS)
         self.is_draining = False
         self.accept_error = ""
         """Why the last attempt to accept a connection failed, if it did."""
+        self.changes = green.Signal()
+        """Notified after each attempt to accept a connection."""
         self.proxies = Proxies()
         self._listener = listener
         self.tls = tls
@@ -121,6 +119,11 @@ class HttpServer:
         }
         """The WSGI environ entries that are the same for every request."""
 
+    @property
+    def has_connections(self) -> bool:
+        """Whether any client is connected."""
+        return self._slots.counter < MAX_CONNECTIONS
+
     def start(self) -> None:
         """Start accepting connections in the background."""
         self._accepting = self._group.supervise("accept", self._accept)
@@ -134,8 +137,10 @@ class HttpServer:
                 self.accept_error = error.strerror or str(error)
                 log.warning("cannot accept a connection: %s", error)
                 self._close_idle(1)
+                self.changes.notify()
                 green.sleep(ACCEPT_PAUSE_S)
                 continue
+            self.changes.notify()
             while self._slots.locked():
                 self._close_idle(1)
                 self._slots.wait(ACCEPT_PAUSE_S)
@@ -150,6 +155,7 @@ class HttpServer:
                 socket.socket.shutdown(sock, socket.SHUT_RDWR)  # SSLSocket's own would drop TLS under its reader
 
     def _begins_tls(self, sock: socket.socket) -> bool:
+        """The simulator overrides this."""
         return sock.recv(1, socket.MSG_PEEK) == _TLS_HANDSHAKE
 
     def _serve(self, sock: socket.socket, address: Any) -> None:
@@ -231,7 +237,7 @@ class HttpConnection:
             self.refuse(status, str(error))
             return False
         environ = self._environ(head, body)
-        writer = ResponseWriter(self._sock, head, body, functools.partial(memory_turns.release, environ))
+        writer = ResponseWriter(self._sock, head, body, functools.partial(memory_admission.release, environ))
         party = _party(environ["REMOTE_ADDR"] or self._client)
         if is_refused := not self._server.requests.try_acquire(party):
             environ[REFUSAL] = errors.Busy("too many requests are in progress, and this address has its share of them")
@@ -244,7 +250,7 @@ class HttpConnection:
             if not isinstance(error, Exception):
                 raise
         finally:
-            memory_turns.release(environ)
+            memory_admission.end(environ)
             if not is_refused:
                 self._server.requests.release(party)
             metrics.record_sent(environ, writer.sent)
@@ -279,7 +285,7 @@ class HttpConnection:
     def _call_application(self, environ: WSGIEnvironment, writer: ResponseWriter, started: float) -> Iterable[bytes]:
         result = self._server.application(environ, writer.start)
         if ACCESS_LOG.is_on:
-            ACCESS_LOG.settle(environ, self._client, started, writer.status_code)
+            ACCESS_LOG.record_other_lines(environ, self._client, started, writer.status_code)
         return result
 
     def _environ(self, head: Head, body: Body) -> WSGIEnvironment:

@@ -12,8 +12,7 @@ import ssl
 from collections.abc import Callable, Iterator
 
 from p2pfs import errors, green
-from p2pfs.gateway.http.scratch import scratch
-from p2pfs.gateway.http.threads import SPOOL, compute
+from p2pfs.gateway.http.threads_and_buffers import SPOOL, compute, scratch
 from p2pfs.net.bulk_tls import python_transport
 from p2pfs.net.client_connection import ResponseStream
 from p2pfs.net.framed_socket import RECORD_BYTES

@@ -27,8 +27,7 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
 from p2pfs.gateway.http.conditional import ByteRange
 from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory, RangeBody
-from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.headers import MEDIA_TYPES, RequestedFormat
+from p2pfs.gateway.ipfs.headers import MEDIA_TYPES, ContentPath, RequestedFormat
 
 _ENTITY_BYTES = re.compile(r"(-?[0-9]{1,19}):(-?[0-9]{1,19}|\*)")
 

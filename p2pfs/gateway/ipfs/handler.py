@@ -12,18 +12,20 @@ from p2pfs import errors
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, DOCUMENT_CODECS, JSON
 from p2pfs.gateway.common import block_loader, file_names, file_response, html_template, tar_response
-from p2pfs.gateway.common.error_status import ConditionFailed
 from p2pfs.gateway.common.file_names import escaped
-from p2pfs.gateway.common.file_response import add_sandbox, set_etag
+from p2pfs.gateway.common.file_response import add_sandbox
 from p2pfs.gateway.common.html_template import accepts_html
 from p2pfs.gateway.common.node_client import Resolved
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.http import memory_turns
-from p2pfs.gateway.http.conditional import NOT_MODIFIED, Validators, failed_precondition, matches
+from p2pfs.gateway.http import memory_admission
+from p2pfs.gateway.http.conditional import (
+    Validators,
+    is_not_modified,
+    matches,
+)
 from p2pfs.gateway.http.streaming import CompositeBody
-from p2pfs.gateway.ipfs import car_response, content_path, headers, html_pages
-from p2pfs.gateway.ipfs.content_path import ContentPath
-from p2pfs.gateway.ipfs.headers import MEDIA_TYPES, RequestedFormat, negotiate
+from p2pfs.gateway.ipfs import car_response, headers, html_pages
+from p2pfs.gateway.ipfs.headers import MEDIA_TYPES, ContentPath, RequestedFormat, negotiate
 from p2pfs.protocol.rights import Right
 
 INDEX = "index.html"
@@ -44,7 +46,7 @@ class _IpfsRequest(NamedTuple):
 
 def handle(ctx: RequestContext) -> Response:
     """Handle GET, HEAD and OPTIONS for /ipfs/CID[/path]."""
-    return _handle_with_headers(ctx, lambda: (content_path.parse(ctx.segments[1:]), True))
+    return _handle_with_headers(ctx, lambda: (headers.parse_path(ctx.segments[1:]), True))
 
 
 def handle_pin(ctx: RequestContext) -> Response:
@@ -112,14 +114,11 @@ def _respond(req: _IpfsRequest) -> Response:
     if isinstance(draft, Response):
         return draft
     response = draft.response
-    failed = failed_precondition(request.headers, Validators(draft.etag, is_weak=draft.is_weak), is_read=True)
-    if failed is not None and failed not in NOT_MODIFIED:
-        raise ConditionFailed(f"{failed} does not hold: the ETag is {draft.etag}")
-    if failed or (draft.alt_etag and matches(
+    if is_not_modified(request.headers, Validators(draft.etag, is_weak=draft.is_weak)) or (draft.alt_etag and matches(
         request.headers.get("If-None-Match", ""), Validators(draft.alt_etag), is_strong=False
     )):
         response = Response(status=304)
-    set_etag(response, draft.etag, draft.is_weak)
+    response.set_etag(draft.etag, draft.is_weak)
     headers.add_disposition(response, request, draft.disposition, draft.name)
     headers.add_location(response, request, address, requested)
     path = "/".join(("", *ctx.segments)) if is_immutable else "/".join((f"/ipfs/{address.root}", *address.names))
@@ -266,7 +265,7 @@ def _directory(req: _IpfsRequest, resolved: Resolved) -> _Draft | Response:
         response = file_response.respond(ctx.request, read, index.size or 0, html_template.HTML, etag)
         return _Draft(response, resolved.trail, etag)
     number = html_pages.page_number(ctx.request.args.get("page"))
-    memory_turns.take_for_listing(ctx.request.environ)
+    memory_admission.take_for_listing(ctx.request.environ)
     response = Response(html_pages.render_listing(ctx.node, resolved.cid, address, number))
     response.content_type = html_template.HTML
     response.headers["Content-Security-Policy"] = html_template.CSP

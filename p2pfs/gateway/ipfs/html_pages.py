@@ -12,16 +12,17 @@ from typing import Any
 from urllib.parse import quote
 
 from p2pfs import errors
-from p2pfs.client.answers import Entry
 from p2pfs.formats.ipld import dag, dag_cbor_json
 from p2pfs.formats.ipld.branch import BlockLoader, fetch
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.multihash import matches
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.file_names import display_name, escaped
-from p2pfs.gateway.common.html_template import STYLE, page, size_text
+from p2pfs.gateway.common.html_template import STYLE, page
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.ipfs.content_path import ContentPath
+from p2pfs.gateway.ipfs.headers import ContentPath
+from p2pfs.pins.verbs import Entry
+from p2pfs.units import format_size
 
 ROWS_PER_PAGE = 1000
 """The number of entries per page."""
@@ -115,7 +116,7 @@ def _summary(rows: list[Entry], number: int, is_last: bool) -> str:
     if number == 1 and is_last:
         size = sum(entry.size or 0 for entry in rows)
         text = f"{len(rows)} {'entry' if len(rows) == 1 else 'entries'}"
-        text += f", {size_text(size)} in files" if size else ""
+        text += f", {format_size(size)} in files" if size else ""
     else:
         text = f"page {number}"
         text += f' · <a href="?page={number - 1}">previous</a>' if number > 1 else ""
@@ -128,7 +129,7 @@ def _row(base_url: str, entry: Entry) -> str:
     link = f"{base_url}/{escaped(name)}" + "/" * (entry.type == "directory")
     # Encode non-ASCII names twice, as Kubo does. Its tests expect that, and `file_names.decode_filename` decodes it.
     filename = escaped(name) if name.isascii() else quote(escaped(name), safe="")
-    size = "" if entry.size is None or entry.type != "file" else size_text(entry.size)
+    size = "" if entry.size is None or entry.type != "file" else format_size(entry.size)
     return (
         f'<tr><td data-icon="{_ICONS.get(entry.type, "")}"><a href="{link}">{escape(display_name(name))}</a></td>'
         f'<td class="size">{size}</td><td class="cid"><a class="ipfs-hash" translate="no" '
@@ -145,7 +146,7 @@ def render_document(cid: CID, block: bytes, address: ContentPath) -> bytes:
     """Render the preview page. Raises Malformed."""
     value, _ = dag_cbor_json.parse(cid, block)
     return page(str(cid), (
-        f"<h1>{_breadcrumbs(address)}</h1>\n<p>{size_text(len(block))} · "
+        f"<h1>{_breadcrumbs(address)}</h1>\n<p>{format_size(len(block))} · "
         f'<a href="?download=true">as it is stored</a> · all below it as <a href="?format=car">car</a></p>\n'
         f"<code>{_to_html(value)}</code>\n"
     ))

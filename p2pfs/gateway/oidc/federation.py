@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from p2pfs import errors
 from p2pfs.access.principal import subject_name, user_name
 from p2pfs.config.oidc import Provider, Rule
-from p2pfs.disks.disk_report import printable_text
+from p2pfs.formats.problems import printable_text
 from p2pfs.gateway.common.settings import OidcSettings
 from p2pfs.gateway.oidc.provider import Json, ProviderClient
 from p2pfs.s3_formats.access.policy_conditions import as_pattern, matches

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 import jwt
 
 from p2pfs import errors
-from p2pfs.disks.disk_report import printable_text
+from p2pfs.formats.problems import printable_text
 from p2pfs.gateway.common.credentials import SessionExpired
 from p2pfs.gateway.oidc.provider import Json, ProviderClient
 

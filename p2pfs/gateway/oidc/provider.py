@@ -19,7 +19,7 @@ from urllib.parse import urlencode, urlsplit
 from p2pfs import errors, green
 from p2pfs.config.oidc import Provider
 from p2pfs.config.value_types import is_url
-from p2pfs.disks.disk_report import printable_text
+from p2pfs.formats.problems import printable_text
 from p2pfs.net import pem
 
 log = logging.getLogger(__name__)

@@ -3,30 +3,31 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import logging
 import re
 import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
-from urllib.parse import unquote
+from urllib.parse import parse_qs, unquote
 from wsgiref.types import WSGIEnvironment
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.credentials import Credentials
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.settings import GatewaySettings
-from p2pfs.gateway.http import access_log, memory_turns, metrics
+from p2pfs.gateway.common.ttl_cache import TtlCache
+from p2pfs.gateway.http import access_log, memory_admission, metrics
 from p2pfs.gateway.http.access_log import caller_fields, redacted
 from p2pfs.gateway.http.server import refuse_overload
 from p2pfs.gateway.oidc.federation import Federation
-from p2pfs.gateway.s3 import minio_endpoints, operations, sts
-from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
-from p2pfs.gateway.s3.auth import authorization
+from p2pfs.gateway.s3 import authorization, operations, sts
 from p2pfs.gateway.s3.handlers import copy_object, cors, post_object
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE, parse_source
-from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.request import VIRTUAL_HOST_HINT, S3Request
 from p2pfs.gateway.s3.response import S3Response
+from p2pfs.health.verbs import CLUSTER_READINESS, NODE_READINESS, Readiness
 from p2pfs.s3_formats import xml_documents
 from p2pfs.s3_formats.error_codes import S3Error, code_for
 
@@ -50,7 +51,7 @@ class S3Application:
         self._credentials = Credentials(node)
         self._federation = Federation()
         self._domains: list[str] = []
-        self._minio = minio_endpoints.MinioEndpoints()
+        self._minio = MinioEndpoints()
 
     def configure(self, config: GatewaySettings) -> None:
         """Apply the configuration sent by the node."""
@@ -77,7 +78,7 @@ class S3Application:
     def _respond(self, request: S3Request, environ: WSGIEnvironment) -> S3Response:
         try:
             refuse_overload(environ)
-            if request.path.startswith(minio_endpoints.PREFIX) and (response := self._minio.respond(request)):
+            if request.path.startswith(MINIO_PREFIX) and (response := self._minio.respond(request)):
                 return response
             return sts.respond(request, self._federation) if sts.is_for_sts(request) else _handle(request, environ)
         except S3Error as error:
@@ -107,7 +108,7 @@ def _handle(request: S3Request, environ: WSGIEnvironment) -> S3Response:
     if request.method in ("PUT", "POST", "DELETE"):
         request.backend = request.backend.for_origin(request.origin(operation.name))
     if operation.name.startswith("List"):
-        memory_turns.take_for_listing(environ)
+        memory_admission.take_for_listing(environ)
     return operation.handler(request)
 
 
@@ -174,3 +175,78 @@ def _caller(request: S3Request, error_code: str) -> dict[str, str]:
     # What is not known to be an access key may be a secret that was given in its place.
     is_key = error_code == "SignatureDoesNotMatch" or _GENERATED_KEY.fullmatch(match[1])
     return {"claimed_key": match[1] if is_key else HIDDEN}
+
+
+# --- MinIO's endpoints ---------------------------------------------------------------------------------
+# Answers what MinIO serves beside S3: its health checks, and its admin API with a pointer to our commands.
+#
+# A bucket may be named `minio`. It loses only unsigned path-style reads of the four keys that are health checks.
+
+MINIO_PREFIX = "/minio/"
+LIVE, READY, WRITE, READ = (f"{MINIO_PREFIX}health/{name}" for name in ("live", "ready", "cluster", "cluster/read"))
+ADMIN_AGENT = "madmin-go/"
+"""The library with which `mc admin` and other programs call MinIO's admin API."""
+PROBE_S = 2.0
+"""How long a check waits for the node, and so for the Raft leader."""
+CACHE_S = 0.5
+"""Checks need no credentials, so their rate must not decide how often the leader is asked."""
+_KEYS = "p2pfs-cli s3 key new, ls or rm"
+_COMMANDS = {
+    "user": _KEYS, "service-account": _KEYS, "access-key": _KEYS, "group": _KEYS,
+    "polic": "p2pfs-cli s3 key new --role=ROLE --bucket=BUCKET, or a bucket policy", "quota": "p2pfs-cli s3 quota",
+    "kms": "p2pfs-cli s3 kms", "config": "node.ini, which p2pfs-node --print-config explains",
+    "heal": "p2pfs-cli audit", "info": "p2pfs-cli status",
+}
+"""The command to suggest for a MinIO admin request, by a word in its path."""
+
+
+class MinioEndpoints:
+    """The endpoints below /minio/."""
+
+    def __init__(self) -> None:
+        self._cache: TtlCache[Readiness] = TtlCache(2)
+
+    def respond(self, request: S3Request) -> S3Response | None:
+        """Answer a request below MINIO_PREFIX, or return None if it is an S3 request. Raises S3Error."""
+        if request.address.is_virtual_hosted:
+            return None
+        if ADMIN_AGENT in request.headers.get("user-agent", "") and request.path not in (LIVE, READY, WRITE, READ):
+            response = _refuse_admin(request)
+            response.operation, response.error_code = "MinioAdmin", "NotImplemented"
+            return response
+        if request.method in ("GET", "HEAD") and request.path in (LIVE, READY, WRITE, READ) and request.claim is None:
+            response = self._check_health(request)
+            response.operation = "HealthCheck"
+            return response
+        return None
+
+    def _check_health(self, request: S3Request) -> S3Response:
+        headers = {"Cache-Control": "no-store"}
+        if request.path == LIVE:
+            return S3Response(headers=headers)
+        state = self._readiness(request, is_local=request.path == READY)
+        if state.write_quorum is not None and request.path == WRITE:
+            headers["X-Minio-Write-Quorum"] = str(state.write_quorum)
+        is_up = state.is_up and (state.can_write or request.path != WRITE)
+        if request.path != READY and parse_qs(request.raw_query).get("maintenance") == ["true"]:
+            may_stop = is_up and (state.others_can_write if request.path == WRITE else state.others_can_read)
+            return S3Response(status=200 if may_stop else 412, headers=headers)
+        return S3Response(status=200 if is_up else 503, headers=headers)
+
+    def _readiness(self, request: S3Request, is_local: bool) -> Readiness:
+        def fetch() -> Readiness:
+            try:
+                with green.deadline(PROBE_S, "a health check"):
+                    return request.node.transport.call(NODE_READINESS if is_local else CLUSTER_READINESS, None)
+            except errors.P2pfsError:
+                return Readiness()
+
+        return self._cache.get_or_fetch("node" if is_local else "cluster", fetch, CACHE_S)
+
+
+def _refuse_admin(request: S3Request) -> S3Response:
+    """Refuse in JSON, the only form of error that `mc admin` prints."""
+    command = next((text for word, text in _COMMANDS.items() if word in request.path), "p2pfs-cli --help")
+    message = f"This server is p2pfs, which does not have MinIO's admin API. Use {command} (p2pfs-cli manual migration)"
+    body = json.dumps({"Code": "NotImplemented", "Message": message, "RequestId": request.id})
+    return S3Response(body.encode(), 501, content_type="application/json")

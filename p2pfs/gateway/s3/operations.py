@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from p2pfs.access.principal import NO_RIGHTS
 from p2pfs.gateway.buckets import sse
-from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT, S3Address
 from p2pfs.gateway.s3.handlers import (
     access_control,
     bucket_settings,
@@ -28,12 +27,11 @@ from p2pfs.gateway.s3.handlers import (
     put_object,
 )
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE
-from p2pfs.gateway.s3.handlers.object_attributes import attributes
-from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.request import VIRTUAL_HOST_HINT, S3Address, S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats.checksums import ALGORITHMS, COMPOSITE, FULL_OBJECT, TYPE
-from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 from p2pfs.s3_formats.website_config import REDIRECT_LOCATION
 
 READ, STORE, ADMINISTER = Right.READ, Right.STORE, Right.ADMINISTER
@@ -164,13 +162,11 @@ OPERATIONS = (
         Operation(f"Delete{name}", "DELETE", BUCKET, subresource, ADMINISTER, f"Put{action}", handler),
     )),
     # Settings that no bucket has, or that are the same for all. Clients read them; a Put gets 501.
-    *(operation for name, subresource, action, delete_action in (
-        ("BucketReplication", "replication", "ReplicationConfiguration", "PutReplicationConfiguration"),
-    ) for operation in (
-        Operation(f"Get{name}", "GET", BUCKET, subresource, READ, f"Get{action}", bucket_settings.unsupported),
-        Operation(f"Put{name}", "PUT", BUCKET, subresource, READ, f"Put{action}", bucket_settings.unsupported, _BODY),
-        Operation(f"Delete{name}", "DELETE", BUCKET, subresource, READ, delete_action, bucket_settings.unsupported),
-    )),
+    *(
+        Operation(f"{verb}BucketReplication", verb.upper(), BUCKET, "replication", READ,
+                  f"{action}ReplicationConfiguration", bucket_settings.replication, inputs)
+        for verb, action, inputs in (("Get", "Get", ()), ("Put", "Put", _BODY), ("Delete", "Put", ()))
+    ),
     *(operation for name, subresource, action in (
         ("BucketAccelerateConfiguration", "accelerate", "AccelerateConfiguration"),
         ("BucketLogging", "logging", "BucketLogging"),
@@ -189,8 +185,7 @@ OPERATIONS = (
               (*_VERSION, *_BYPASS, "if-match", *_amz("if-match-size if-match-last-modified-time"))),
     Operation("Preflight", "OPTIONS", OBJECT, "", NO_RIGHTS, "", cors.preflight),
 
-    Operation("GetObjectAttributes", "GET", OBJECT, "attributes", READ, "GetObjectAttributes",
-              attributes,
+    Operation("GetObjectAttributes", "GET", OBJECT, "attributes", READ, "GetObjectAttributes", get_object.attributes,
               (*_VERSION, *_CUSTOMER_KEY, *_amz("object-attributes max-parts part-number-marker"))),
     Operation("GetObjectAcl", "GET", OBJECT, "acl", READ, "GetObjectAcl", access_control.acl, _VERSION),
     Operation("PutObjectAcl", "PUT", OBJECT, "acl", STORE, "PutObjectAcl", access_control.acl,
@@ -313,7 +308,7 @@ def check_inputs(operation: Operation, query: Mapping[str, str], headers: Mappin
     if query.get("versionId") == "":
         raise S3Error("InvalidArgument", "Version id cannot be the empty string", ArgumentName="versionId")
     if headers.get("if-match") == "":
-        raise S3Error("InvalidArgument", "If-Match cannot be empty", ArgumentName="If-Match")
+        raise invalid_argument("If-Match", "cannot be empty")
     if headers.get(TYPE, FULL_OBJECT).upper() not in (FULL_OBJECT, COMPOSITE):
         raise S3Error("InvalidRequest", f"{TYPE} must be {FULL_OBJECT} or {COMPOSITE}")
 

@@ -8,18 +8,17 @@ a marker is simply the last entry seen.
 from __future__ import annotations
 
 import base64
-import binascii
+import contextlib
 import hashlib
-import re
 from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple
 
 from p2pfs.buckets.folder_scan import position_after, subfolder_of, walk
 from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Listed
 from p2pfs.ledger.rows import prefix_end
-from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 
 MAX_ENTRIES = 1000
 MAX_BUCKETS = 10_000
@@ -29,19 +28,8 @@ ROWS_PER_ENTRY = 16
 Rows beyond the prefix or inside a common prefix are wasted, and this many cost about as much as another query.
 """
 _CHECK_BYTES = 6
-_COUNT = re.compile("[0-9]{1,10}")
 
-
-class KeyedRow(Protocol):
-    """Anything that can be listed by its key."""
-
-    @property
-    def key(self) -> str:
-        """The object key."""
-
-
-AnyRow = TypeVar("AnyRow", bound=KeyedRow)
-RowSource = Callable[[str, int], Sequence[AnyRow]]
+RowSource = Callable[[str, int], Sequence[Object]]
 """`fetch(key, limit)` returns the first `limit` rows from `key` on, or fewer if there are no more."""
 
 
@@ -61,10 +49,10 @@ class ListRequest(NamedTuple):
         return key.startswith(self.prefix) and key.startswith(self.within)
 
 
-class ListPage(NamedTuple, Generic[AnyRow]):
+class ListPage(NamedTuple):
     """One page of a listing. Rows and common prefixes are each sorted."""
 
-    rows: list[AnyRow]
+    rows: list[Object]
     prefixes: list[str]
     next_marker: str
     """The last entry if more follow, otherwise empty."""
@@ -75,9 +63,9 @@ class ListPage(NamedTuple, Generic[AnyRow]):
         return bool(self.next_marker)
 
 
-def list_page(fetch: RowSource[AnyRow], params: ListRequest) -> ListPage[AnyRow]:
+def list_page(fetch: RowSource, params: ListRequest) -> ListPage:
     """Return the next page. The cost depends on the number of entries, not on how many keys they stand for."""
-    rows: list[AnyRow] = []
+    rows: list[Object] = []
     prefixes: list[str] = []
     common = common_prefix(params.marker, params) if params.marker.startswith(params.prefix) else ""
     start = position_after(common or params.marker, is_subfolder=bool(common))
@@ -111,6 +99,13 @@ def common_prefix(key: str, params: ListRequest) -> str:
 
 # --- request parameters --------------------------------------------------------------------------------------------
 
+def parse_count(text: str, name: str) -> int:
+    """Parse a non-negative integer parameter. Raises S3Error InvalidArgument."""
+    if not (text.isascii() and text.isdigit() and len(text) <= 10):
+        raise invalid_argument(name, "must be a whole number", text)
+    return int(text)
+
+
 def parse_list_v1(query: Mapping[str, str]) -> ListRequest:
     """Parse the parameters of ListObjects. Raises S3Error InvalidArgument."""
     return _parse_params(query, query.get("marker", ""))
@@ -126,8 +121,7 @@ def parse_list_buckets(query: Mapping[str, str]) -> ListRequest:
     """Parse the parameters of ListBuckets, whose limit defaults to MAX_BUCKETS. Raises S3Error InvalidArgument."""
     text, continuation = query.get("max-buckets") or str(MAX_BUCKETS), query.get("continuation-token")
     if not (text.isascii() and text.isdigit() and len(text) <= 5 and 0 < int(text) <= MAX_BUCKETS):
-        raise S3Error("InvalidArgument", f"max-buckets must be a whole number from 1 to {MAX_BUCKETS}",
-                      ArgumentName="max-buckets", ArgumentValue=text)
+        raise invalid_argument("max-buckets", f"must be a whole number from 1 to {MAX_BUCKETS}", text)
     return ListRequest(query.get("prefix", ""), "", _decode_token(continuation) if continuation else "", int(text))
 
 
@@ -140,11 +134,8 @@ def parse_list_versions(query: Mapping[str, str]) -> ListRequest:
 
 
 def _parse_params(query: Mapping[str, str], marker: str) -> ListRequest:
-    text = query.get("max-keys", "") or str(MAX_ENTRIES)
-    if not _COUNT.fullmatch(text):
-        raise S3Error("InvalidArgument", "max-keys must be a whole number from 0 to 2147483647",
-                      ArgumentName="max-keys", ArgumentValue=text)
-    return ListRequest(query.get("prefix", ""), query.get("delimiter", ""), marker, min(int(text), MAX_ENTRIES))
+    count = parse_count(query.get("max-keys") or str(MAX_ENTRIES), "max-keys")
+    return ListRequest(query.get("prefix", ""), query.get("delimiter", ""), marker, min(count, MAX_ENTRIES))
 
 
 def encode_token(marker: str) -> str:
@@ -155,13 +146,11 @@ def encode_token(marker: str) -> str:
 
 def _decode_token(text: str) -> str:
     """Decode a continuation token into its marker."""
-    try:
+    with contextlib.suppress(ValueError):
         data = base64.b64decode(text, altchars=b"-_", validate=True)
         marker = data[_CHECK_BYTES:]
         if data[:_CHECK_BYTES] == _checksum(marker):
             return marker.decode()
-    except (binascii.Error, ValueError):
-        pass
     raise S3Error("InvalidArgument", "The continuation token provided is incorrect",
                   ArgumentName="continuation-token", ArgumentValue=text)
 

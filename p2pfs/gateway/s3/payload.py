@@ -20,7 +20,7 @@ from typing import NamedTuple, Protocol
 from p2pfs.formats.checksums import Hash
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD, SigningKey
 from p2pfs.s3_formats.checksums import ALGORITHMS, Algorithm, requested_algorithm
-from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 
 MAX_LINE_BYTES = 1024
 MAX_TRAILER_BYTES = 8192
@@ -169,8 +169,7 @@ def _framing(headers: Mapping[str, str]) -> _Framing:
     if declared.startswith("STREAMING-AWS4-ECDSA"):
         raise S3Error("NotImplemented", "Bodies signed with ECDSA (SigV4A) are not supported")
     if declared and not _SHA256.fullmatch(declared):
-        raise S3Error("InvalidArgument", f"x-amz-content-sha256 must be a SHA-256 or one of {', '.join(_FRAMINGS)}",
-                      ArgumentName="x-amz-content-sha256", ArgumentValue=declared)
+        raise invalid_argument("x-amz-content-sha256", f"must be a SHA-256 or one of {', '.join(_FRAMINGS)}", declared)
     return _Framing(False)
 
 
@@ -244,7 +243,7 @@ def _parse_length(headers: Mapping[str, str], name: str) -> int | None:
     if not text:
         return None
     if not _LENGTH.fullmatch(text):
-        raise S3Error("InvalidArgument", f"{name} must be a number of bytes", ArgumentName=name, ArgumentValue=text)
+        raise invalid_argument(name, "must be a number of bytes", text)
     return int(text)
 
 

@@ -1,35 +1,96 @@
-"""Represents an S3 request: its bucket and key, its inputs, and who signed it."""
+"""Represents an S3 request: its bucket and key, its inputs, who signed it, and the version that it names.
+
+Its URL is path-style (`/bucket/key`) or virtual-hosted (`bucket.s3.example.com/key`).
+"""
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import random
+from collections.abc import Callable, Collection
 from datetime import UTC, datetime
+from typing import NamedTuple
+from urllib.parse import unquote_plus, unquote_to_bytes
 from wsgiref.types import WSGIEnvironment
 
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.access.principal import ANONYMOUS, Principal
+from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.gateway.buckets.object_headers import marker_headers
 from p2pfs.gateway.common.credentials import Credentials, SessionExpired, Signer, UnknownKey
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.http.body import Body
-from p2pfs.gateway.http.gather import gather_document
+from p2pfs.gateway.http.body import Body, gather_document
 from p2pfs.gateway.http.server import FIELDS
 from p2pfs.gateway.s3 import inputs
-from p2pfs.gateway.s3.addressing import S3Address, parse_address
 from p2pfs.gateway.s3.form_parser import Form
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.signing import SignatureClaim, SigningKey, parse_signature
 from p2pfs.ledger.rows import MAX_ORIGIN_CHARS, Origin
-from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.checks import check_key
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 from p2pfs.s3_formats.xml_documents import MAX_BYTES
 
+VIRTUAL_HOST_HINT = (
+    "If the client puts the bucket into the host name, add the rest of that name to [s3] domains, "
+    "or set the client to path style (forcePathStyle)"
+)
 SESSION_TOKEN = "x-amz-security-token"
 ENTITY_HEADERS = ("content-", "cache-control", "expires")
 """In a form upload, these headers describe the form and not the file in it."""
 FORM_HEADERS = (*ENTITY_HEADERS, "x-amz-", "if-")
+
+
+class S3Address(NamedTuple):
+    """The bucket and key of a request. Each is empty if the request does not name it."""
+
+    bucket: str = ""
+    key: str = ""
+    is_virtual_hosted: bool = False
+    """Whether the request is virtual-hosted-style, with the bucket in the host name."""
+
+
+def parse_address(path: str, host: str = "", domains: Collection[str] = ()) -> S3Address:
+    """Parse the raw path, taking the bucket from the Host header if that is a subdomain of one of `domains`.
+
+    Percent-escapes are decoded once. Raises S3Error InvalidURI or KeyTooLongError. Bucket names are validated only on
+    creation (`check_bucket_name`); otherwise an invalid name is simply a bucket that does not exist.
+    """
+    name = host.lower().partition(":")[0].rstrip(".")
+    # One domain may be below another. The longest counts, and it is no bucket of the other.
+    domain = max((it for it in domains if f".{name}".endswith(f".{it.lower()}")), key=len, default=name)
+    if len(name) > len(domain):
+        return S3Address(name[: -len(domain) - 1], decode_key(path[1:]), True)
+    bucket, _, key = path[1:].partition("/")
+    return S3Address(_unquote(bucket), decode_key(key))
+
+
+def decode_key(raw: str) -> str:
+    """Percent-decode a key. Raises S3Error InvalidURI or KeyTooLongError."""
+    return check_key(_unquote(raw))
+
+
+def decode_source(text: str) -> str:
+    """Return `BUCKET/KEY` of an `x-amz-copy-source`. As on Amazon S3, `+` is a space there. Raises S3Error."""
+    with contextlib.suppress(UnicodeError):
+        text = text.encode("latin-1").decode()  # header bytes arrive as Latin-1
+    try:
+        return unquote_plus(text.partition("?")[0], errors="strict").removeprefix("/")
+    except UnicodeError:
+        raise invalid_argument("x-amz-copy-source", "must be percent-encoded UTF-8") from None
+
+
+def _unquote(raw: str) -> str:
+    """Percent-decode a path as UTF-8. WSGI passes the path's bytes as Latin-1."""
+    if raw.isascii() and "%" not in raw:
+        return raw
+    try:
+        return unquote_to_bytes(raw.encode("latin-1")).decode()
+    except UnicodeError:
+        raise S3Error("InvalidURI", "The path is not UTF-8") from None
 
 
 class S3Request:
@@ -169,3 +230,25 @@ class S3Request:
         if len(document) > MAX_BYTES:
             raise S3Error("MalformedXML", f"The document is longer than {MAX_BYTES} bytes")
         return document
+
+
+def require_content(request: S3Request, obj: Object) -> Object:
+    """Return a version. Raises S3Error MethodNotAllowed if it is a delete marker."""
+    if not obj.cid:
+        raise S3Error(
+            "MethodNotAllowed", headers=marker_headers(obj), Method=request.method, ResourceType="DeleteMarker"
+        )
+    return obj
+
+
+def requested_version(request: S3Request) -> Object:
+    """Return the version that `versionId` names, or else the current one. Raises S3Error, also for a delete marker."""
+    version_id = request.query.get("versionId", "")
+    return require_content(request, request.backend.object(request.bucket, request.key, version_id))
+
+
+def update_version(request: S3Request, update: Callable[[Object], Object]) -> Object:
+    """Apply `update` to the version that `versionId` names, or else to the current one. Returns the result."""
+    return request.backend.update_metadata(
+        request.bucket, request.key, request.query.get("versionId", ""), lambda it: update(require_content(request, it))
+    )

@@ -19,8 +19,8 @@ from email.utils import parsedate_to_datetime
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
-from p2pfs.formats.ipld.sha256 import sha256
-from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.formats.ipld.multibuffer_hashes import sha256
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 
 MAX_SKEW_S = 15 * 60
 MAX_EXPIRES_S = 7 * 24 * 3600
@@ -158,7 +158,7 @@ def parse_form_signature(fields: Mapping[str, str]) -> SignatureClaim:
             raise S3Error("InvalidArgument", "A form with a policy must have a signature", ArgumentName="signature")
         return SignatureClaim(access_key, 2, "", policy, "", _as_header(signature))
     if fields.get("x-amz-algorithm") != _V4:
-        raise S3Error("InvalidArgument", f"x-amz-algorithm must be {_V4}", ArgumentName="x-amz-algorithm")
+        raise invalid_argument("x-amz-algorithm", f"must be {_V4}")
     time = _signing_time(fields)
     access_key, scope = _credential(_as_header(fields.get("x-amz-credential", "")), time, "InvalidArgument")
     return SignatureClaim(access_key, 4, scope, policy, "", _as_header(fields["x-amz-signature"]))

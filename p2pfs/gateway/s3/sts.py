@@ -17,16 +17,17 @@ from urllib.parse import parse_qsl
 from p2pfs import errors
 from p2pfs.access.key_format import ACCESS_KEY
 from p2pfs.access.principal import Principal
-from p2pfs.access.sessions import Session
+from p2pfs.access.temporary_credentials import Session
+from p2pfs.access.verbs import KEYSECRET, SecretRequest
 from p2pfs.gateway.common.credentials import SessionExpired, Signer, UnknownKey
-from p2pfs.gateway.http.gather import gather
+from p2pfs.gateway.http.body import gather
 from p2pfs.gateway.oidc.federation import Federation
 from p2pfs.gateway.oidc.provider import ProviderError
 from p2pfs.gateway.s3 import signing
 from p2pfs.gateway.s3.request import SESSION_TOKEN, S3Request
 from p2pfs.gateway.s3.response import S3Response
 from p2pfs.s3_formats.access import policies
-from p2pfs.s3_formats.access.identities import ACCOUNT, ACCOUNT_ARN, caller_arn, user_id
+from p2pfs.s3_formats.access.policy_conditions import ACCOUNT, ACCOUNT_ARN, caller_arn, user_id
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.xml_documents import document
 
@@ -137,7 +138,7 @@ def _names_another_key(request: S3Request, arn: str, own_key: str) -> bool:
     if name == own_key or not ACCESS_KEY.fullmatch(name):
         return False
     try:
-        request.node.access.signer(name)
+        request.node.transport.call(KEYSECRET, SecretRequest(name))
     except errors.NotFound:
         return False
     return True

@@ -10,7 +10,8 @@ import contextlib
 import time
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, NamedTuple
+from itertools import islice
+from typing import NamedTuple
 
 from werkzeug.wrappers import Request, Response
 
@@ -20,11 +21,12 @@ from p2pfs.formats.ipld import branch, dag
 from p2pfs.formats.ipld.cid import CID, DAG_PB
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
-from p2pfs.gateway.files import download, row_sources
-from p2pfs.gateway.files.file_rows import EncryptedRow, FileRow
-from p2pfs.gateway.files.row_sources import all_rows, decode_cursor, encode_cursor
-from p2pfs.gateway.share.link_lookup import Opened
+from p2pfs.gateway.files import download, entry_sources
+from p2pfs.gateway.files.entry_sources import all_rows, decode_cursor, encode_cursor
+from p2pfs.gateway.files.file_entries import EncryptedRow, FileRow
+from p2pfs.gateway.share.link_lookup import path_in
 from p2pfs.gateway.share.pages import Item, Total
+from p2pfs.shares.verbs import Opened
 
 ROWS_PER_PAGE = 500
 
@@ -57,10 +59,15 @@ def page_of_rows(
     """
     start = decode_cursor(after)[1]
     if folder.cid is not None:
-        rows, following = row_sources.directory(node, _directory(folder), row_sources.Filter(), start, ROWS_PER_PAGE)
+        position = start.encode("utf-8", "surrogateescape")
+        entries = dag.entries_from(partial(block_loader.load, node), folder.cid, position)
+        block_loader.prefetch(node, (it.cid for it in islice(entries, ROWS_PER_PAGE)))
+        rows, following = entry_sources.directory(
+            node, _directory(folder), entry_sources.Filter(), start, ROWS_PER_PAGE
+        )
     else:
-        (bucket, prefix), wanted = _place(folder), row_sources.Filter(is_recursive=is_recursive)
-        rows, following = row_sources.names(node, bucket, prefix, wanted, prefix + start, ROWS_PER_PAGE)
+        (bucket, prefix), wanted = _place(folder), entry_sources.Filter(is_recursive=is_recursive)
+        rows, following = entry_sources.names(node, bucket, prefix, wanted, prefix + start, ROWS_PER_PAGE)
         following = following and following.removeprefix(prefix)
     return rows, None if following is None else encode_cursor("", following)
 
@@ -81,7 +88,7 @@ def as_archive(request: Request, node: CallerNode, folder: Opened, name: str) ->
 
 def rows_below(node: CallerNode, folder: Opened) -> Iterator[FileRow]:
     """Return the pins or objects at any depth, by name. A stored directory is a single row."""
-    everything = partial(row_sources.names, node, *_place(folder), row_sources.Filter(is_recursive=True))
+    everything = partial(entry_sources.names, node, *_place(folder), entry_sources.Filter(is_recursive=True))
     return all_rows(everything) if folder.cid is None else iter([_directory(folder)])
 
 
@@ -95,7 +102,7 @@ def _place(folder: Opened) -> tuple[str, str]:
 
 
 def _item(folder: Opened, row: FileRow) -> Item | None:
-    name, is_folder = folder.path_of(row), row.type == "folder"
+    name, is_folder = path_in(folder, row), row.type == "folder"
     name = name.removesuffix("/") if is_folder else name
     is_reachable = "/" not in name and name not in (".", "..") and (bool(name) or is_folder)
     return Item(name, is_folder, row.size) if is_reachable and row.type != "symlink" and not row.encrypted else None
@@ -136,7 +143,7 @@ def total(node: CallerNode, folder: Opened) -> Total:
 
 
 def _of_row(row: FileRow, folder: Opened) -> Found:
-    path, mtime = tuple(folder.path_of(row).split("/")), int(row.modified or 0)
+    path, mtime = tuple(path_in(folder, row).split("/")), int(row.modified or 0)
     if row.type == "folder":
         return Found(path[:-1], "directory", mtime, cid=row.cid)
     if not path[-1] and not row.size:  # an S3 client's mark for a folder
@@ -148,11 +155,11 @@ def _of_row(row: FileRow, folder: Opened) -> Found:
 def _children(node: CallerNode, cid: CID, parent: Found) -> Iterator[Found]:
     load = partial(block_loader.load, node)
     for entry in dag.entries(load, cid):
-        fields: dict[str, Any] = (
+        kind, size, mode, mtime = (
             dag.describe(entry.cid, branch.fetch(load, entry.cid)) if entry.cid.codec == DAG_PB
-            else {"type": "file", "size": entry.tsize or node.resolve(str(entry.cid)).size}
+            else dag.Description("file", entry.tsize or node.resolve(str(entry.cid)).size)
         )
         yield Found(
-            (*parent.path, entry.name.decode("utf-8", "surrogateescape")), fields["type"],
-            fields.get("mtime", [parent.mtime])[0], fields["size"] or 0, entry.cid, bool(fields.get("mode", 0) & 0o100),
+            (*parent.path, entry.name.decode("utf-8", "surrogateescape")), kind, mtime[0] if mtime else parent.mtime,
+            size or 0, entry.cid, bool((mode or 0) & 0o100),
         )

@@ -10,7 +10,7 @@ from urllib.parse import urlencode
 
 from p2pfs.gateway.common import html_template
 from p2pfs.gateway.common.file_names import display_name, escaped
-from p2pfs.gateway.common.html_template import size_text
+from p2pfs.units import format_size
 
 STYLE = """
 :root{color-scheme:light dark;--page:#f6f7f9;--card:#fff;--text:#1b1f24;--soft:#59636e;--line:#dde1e6;--link:#0b5fb8}
@@ -84,12 +84,12 @@ def message(title: str, text: str) -> bytes:
 def _summary(total: Total) -> str:
     text = f"{'At least ' * (not total.is_complete)}{total.files:,} file{'s' * (total.files != 1)}"
     omitted = f". Not listed and not in the zip: {total.omitted:,} (symbolic links, or files with a key of their own)"
-    return f"<p>{text}, {size_text(total.size)}{omitted if total.omitted else ''}</p>\n"
+    return f"<p>{text}, {format_size(total.size)}{omitted if total.omitted else ''}</p>\n"
 
 
 def _row(item: Item) -> str:
     href = f"./{escaped(item.name)}" + "/" * item.is_folder
-    size = "" if item.is_folder or item.size is None else size_text(item.size)
+    size = "" if item.is_folder or item.size is None else format_size(item.size)
     return (
         f'<li><a href="{href}">{_FOLDER if item.is_folder else _FILE}{_text(item.name)}</a><span>{size}</span>'
         f'<a href="{href}?{"zip" if item.is_folder else "download"}" '

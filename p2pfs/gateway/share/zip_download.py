@@ -34,7 +34,7 @@ from p2pfs.gateway.common.tar_response import Piece
 from p2pfs.gateway.files.download import sandboxed
 from p2pfs.gateway.http.streaming import CompositeBody, PieceFactory, RangeBody
 from p2pfs.gateway.share.folders import Found, walk
-from p2pfs.gateway.share.link_lookup import Opened
+from p2pfs.shares.verbs import Opened
 
 MAX_ENTRIES = 200_000
 """Bounds the wait for the first byte."""

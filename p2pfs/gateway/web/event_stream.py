@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import logging
 import time
 from collections.abc import Callable, Generator, Iterator
 from typing import Any
@@ -16,10 +15,9 @@ from p2pfs.client.parity_text import parity_text, stripes_text
 from p2pfs.formats.json_records import encode
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.health.dashboard_stats import STEP_S, traffic_to_json
-from p2pfs.health.digest import digest
-
-log = logging.getLogger(__name__)
+from p2pfs.health.console_verbs import CLUSTER_SHARDS, CLUSTER_TRAFFIC, STEP_S
+from p2pfs.health.status_summary import digest
+from p2pfs.pins.gateway_verbs import FILES_STAMP
 
 MAX_LISTENERS = 256
 HEARTBEAT_S = 15.0
@@ -51,9 +49,9 @@ def _peers(node: NodeClient) -> Any:
 QUERIES: tuple[tuple[str, float, Callable[[NodeClient], Any]], ...] = (
     ("peers", 1.0, _peers),
     ("status", 1.0, _status),
-    ("files", 1.0, lambda node: node.catalog.files_stamp()),
-    ("shards", 3.0, lambda node: node.dashboard.shards()),
-    ("traffic", float(STEP_S), lambda node: traffic_to_json(node.dashboard.traffic())),
+    ("files", 1.0, lambda node: node.transport.call(FILES_STAMP, None)),
+    ("shards", 3.0, lambda node: str(node.transport.call(CLUSTER_SHARDS, None))),
+    ("traffic", float(STEP_S), lambda node: encode(node.transport.call(CLUSTER_TRAFFIC, None))),
 )
 """Each event's name, polling interval in seconds, and query function."""
 

@@ -7,9 +7,10 @@ import re
 from werkzeug.wrappers import Response
 
 from p2pfs import errors
-from p2pfs.gateway.common.authentication import is_from_this_machine
 from p2pfs.gateway.common.request_context import RequestContext
-from p2pfs.gateway.common.siblings import SIBLINGS
+from p2pfs.gateway.common.sibling_processes import SIBLINGS
+from p2pfs.gateway.common.token_auth import is_from_this_machine
+from p2pfs.health.verbs import UNSERVED
 from p2pfs.protocol.rights import Right
 
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
@@ -29,7 +30,7 @@ def readyz(ctx: RequestContext) -> Response:
     node = ctx.unguarded_node
     node.metrics()
     is_excluded = "listeners" in ctx.request.args.getlist("exclude")
-    if not is_excluded and (names := node.ledger.rows(allow_stale=True, unserved=True)["unserved"]):
+    if not is_excluded and (names := node.transport.call(UNSERVED, None)):
         raise errors.Unready(f"not served: {', '.join(names)}; see p2pfs-cli status")
     return Response("ok\n", content_type="text/plain")
 

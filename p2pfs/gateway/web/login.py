@@ -17,10 +17,11 @@ from werkzeug.wrappers import Request, Response
 from p2pfs import errors
 from p2pfs.access.key_format import ACCESS_KEY
 from p2pfs.access.principal import Principal
-from p2pfs.gateway.common.authentication import PRINCIPAL, check_origin, cookie_name, is_embedded, session_token
+from p2pfs.access.verbs import LOGOUT, TOKEN, VERIFYTOKEN, ByToken, TokenRequest
 from p2pfs.gateway.common.credentials import UnknownKey
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.request_context import RequestContext
+from p2pfs.gateway.common.token_auth import PRINCIPAL, check_origin, cookie_name, is_embedded, session_token
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.oidc.provider import ProviderClient
 from p2pfs.gateway.web.console_pages import LOGIN_OPTIONS, console_address, login_page
@@ -81,7 +82,7 @@ def login(ctx: RequestContext) -> Response:
 
 
 def _admit_token(ctx: RequestContext, token: str) -> _Bearer:
-    admitted = ctx.unguarded_node.access.admit(token, is_login=True)
+    admitted = ctx.unguarded_node.transport.call(VERIFYTOKEN, ByToken(token, is_login=True))
     return _Bearer(admitted.cookie or token, admitted.expires)
 
 
@@ -123,8 +124,8 @@ def _finish_flow(ctx: RequestContext, provider: ProviderClient, secret: str) -> 
     log.info("a login", extra={"user": identity.user, "subject": identity.subject, "as": rule.role or rule.key})
     if rule.role:
         subject = f"{provider.settings.issuer} {identity.subject}"
-        token, _ = ctx.unguarded_node.access.personal_token(rule.role, rule.lifetime_s, identity.user, subject)
-        return _admit_token(ctx, token)
+        wanted = TokenRequest(rule.role, rule.lifetime_s, identity.user, subject)
+        return _admit_token(ctx, ctx.unguarded_node.transport.call(TOKEN, wanted).token)
     try:
         session = ctx.credentials.new_session(
             rule.key, "console", rule.lifetime_s, identity.user, subject=identity.session_name
@@ -175,7 +176,7 @@ def logout(ctx: RequestContext) -> Response:
         return Response("use POST to log out\n", 405, {"Allow": "POST"}, content_type="text/plain")
     if cookie := session_token(request):
         with contextlib.suppress(errors.IdentityRefused):
-            ctx.unguarded_node.access.log_out(cookie)
+            ctx.unguarded_node.transport.call(LOGOUT, ByToken(cookie))
     response = Response("logged out\n", 303, {**HEADERS, "Location": "/login"}, content_type="text/plain")
     response.delete_cookie(cookie_name(request), httponly=True, samesite="Strict", secure=_is_secure(request))
     return response

@@ -3,7 +3,7 @@
 The founder needs a promise from every member that it knows and from every member that those know. Two founders
 therefore contact each other, and a founder makes no promises. A contacted member remembers the founder and reports it
 to later founders. Promises expire only so that a crashed founder does not block others; safety does not depend on
-clocks.
+clocks. A member that can be no founder, and has no ledger, need not be asked.
 """
 
 from __future__ import annotations

@@ -150,10 +150,10 @@ class Leader:
         log = self._log
         if not self.target_voters or self.transferee or set(self.target_voters) == set(log.voters):
             return ()
-        is_settled = log.are_voters_settled and log.applied.term == self.term
+        may_change = log.are_voters_committed and log.applied.term == self.term
         added = set(self.target_voters) - set(log.voters)
         are_caught_up = all(id in self._progress and self._progress[id].match >= log.applied.seq for id in added)
-        return self.target_voters if is_settled and are_caught_up else ()
+        return self.target_voters if may_change and are_caught_up else ()
 
     # --- messages --------------------------------------------------------------------------------------
 

@@ -141,7 +141,7 @@ class Log:
         return self._voters[-1][1]
 
     @property
-    def are_voters_settled(self) -> bool:
+    def are_voters_committed(self) -> bool:
         """Whether the latest voter configuration is committed."""
         return self._voters[-1][0] <= self.applied.seq
 

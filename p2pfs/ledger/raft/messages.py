@@ -10,8 +10,9 @@ import json
 from typing import Any, NamedTuple, TypeAlias
 
 from p2pfs import errors
-from p2pfs.cluster.swim.member import ID
+from p2pfs.formats.json_records import Check
 from p2pfs.ledger.raft.log import MAX_TERMS, AppliedState, LogEntry, Position, TermStart
+from p2pfs.protocol.hello import ID
 
 MAX_BYTES = 1024**2
 """Size limit of a message."""
@@ -106,7 +107,7 @@ _NAMES = {kind: name for name, kind in _KINDS.items()}
 
 def to_wire(message: Message) -> bytes:
     """Encode a message for sending."""
-    fields: dict[str, Any] = {"kind": _NAMES[type(message)]}
+    fields: dict[str, object] = {"kind": _NAMES[type(message)]}
     fields.update((name, value) for name, value in message._asdict().items() if value or name not in _OPTIONAL)
     bodies: tuple[bytes, ...] = ()
     if isinstance(message, AppendEntries):
@@ -207,7 +208,7 @@ def is_raft_id(id: str) -> bool:
     return bool(slash and ID.fullmatch(member) and ID.fullmatch(ledger))
 
 
-_CHECKS: dict[str, Any] = {
+_CHECKS: dict[str, Check] = {
     "term": _number, "last": _position, "before": _position, "committed": _number, "seq": _number, "sent_s": _time,
     "is_trial": _boolean, "is_bidden": _boolean, "is_given": _boolean, "is_taken": _boolean, "is_far": _boolean,
     **{name: _boolean if default is False else _number for name, default in _OPTIONAL.items()},

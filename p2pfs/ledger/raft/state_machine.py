@@ -144,7 +144,7 @@ class Raft:
         """When the leader was last heard from. Starts at now, because a leader's lease may rely on the previous
         process.
         """
-        if self._log.voters == (id,) and self._log.are_voters_settled:
+        if self._log.voters == (id,) and self._log.are_voters_committed:
             self._last_contact_s = -math.inf
         self._election_due_s = 0.0
         self._reset_timer(self._last_contact_s)
@@ -634,7 +634,7 @@ class Raft:
             state.transferee, state.transfer_until_s = successor, now_s
         # Commit first: this node may never hear from the next leader what became of its clients' changes.
         may_transfer = state.is_caught_up(state.transferee) and self.applied.seq == self._log.last.seq
-        if may_transfer or (self.id not in self.voters and self._log.are_voters_settled):
+        if may_transfer or (self.id not in self.voters and self._log.are_voters_committed):
             self._hand_over(now_s)
 
     def _hand_over(self, now_s: float) -> None:

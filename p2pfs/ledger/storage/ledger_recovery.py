@@ -31,9 +31,9 @@ from p2pfs.ledger.storage.raft_storage import (
     require_mounted,
 )
 from p2pfs.ledger.storage.reader import PURGED_KEY
-from p2pfs.ledger.storage.reserve import LedgerReserve
-from p2pfs.ledger.storage.rules import Summary
+from p2pfs.ledger.storage.reserved_space import LedgerReserve
 from p2pfs.ledger.storage.salvage import SalvageReader
+from p2pfs.ledger.storage.transaction_hooks import Summary
 
 log = logging.getLogger(__name__)
 

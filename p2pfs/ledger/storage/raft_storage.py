@@ -21,15 +21,15 @@ from p2pfs.disks.datadir import (
     upgrade_format,
 )
 from p2pfs.disks.device_reads import DatabaseEvictor
-from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger import conflict_rows
 from p2pfs.ledger.raft.effects import LogWrite
 from p2pfs.ledger.raft.log import AppliedState, LogEntry, PersistentState
 from p2pfs.ledger.rows import FULL, GAP, INCIDENT, MAX_ROWS, Row, RowKey, Txn
 from p2pfs.ledger.storage.ledger_journal import JournalDraft, JournalState, LedgerJournal, change_lines
 from p2pfs.ledger.storage.ledger_schema import with_checksum
 from p2pfs.ledger.storage.reader import WriteResult
-from p2pfs.ledger.storage.reserve import RESERVE_BYTES, TERM_RESERVE_BYTES, LedgerReserve
-from p2pfs.ledger.storage.rules import Rules, Summary
+from p2pfs.ledger.storage.reserved_space import RESERVE_BYTES, TERM_RESERVE_BYTES, LedgerReserve
+from p2pfs.ledger.storage.transaction_hooks import Rules, Summary
 from p2pfs.ledger.storage.writer import CLEARED_KEY, Ledger
 
 T = TypeVar("T")
@@ -208,7 +208,7 @@ class RaftStorage(Ledger):
         self.journal.append(changed.lines)
         if not self._is_dir_marked and applied.voters:
             self.mark_data_dir()
-        if any(row.row_key.kind.startswith((INCIDENT, ledger_conflicts.PREFIX)) for row in changed.rows):
+        if any(row.row_key.kind.startswith((INCIDENT, conflict_rows.PREFIX)) for row in changed.rows):
             self._read_alerts()
         self.watch(self._watched)
         return changed
@@ -236,7 +236,7 @@ class RaftStorage(Ledger):
     def _read_alerts(self) -> None:
         self.history = f"{self.id} {self.get_meta(CLEARED_KEY)}"
         groups = self.usage_by_bucket()
-        count = sum(usage.rows for (kind, _), usage in groups.items() if kind.startswith(ledger_conflicts.PREFIX))
+        count = sum(usage.rows for (kind, _), usage in groups.items() if kind.startswith(conflict_rows.PREFIX))
         incidents, gaps = (tuple(self.after(RowKey(kind), MAX_ROWS)) for kind in (INCIDENT, GAP))
         self.alerts = Alerts(incidents, count, gaps)
 
@@ -256,7 +256,7 @@ class RaftStorage(Ledger):
     ) -> tuple[list[Row], list[RowKey | None]]:
         """Like `Ledger.decide`, but on a full disk keep the rest of the reserve for changes that free space."""
         def frees_space(change: Txn) -> bool:
-            is_conflict = any(row_key.kind.startswith(ledger_conflicts.PREFIX) for row_key, _ in change.rows)
+            is_conflict = any(row_key.kind.startswith(conflict_rows.PREFIX) for row_key, _ in change.rows)
             return is_conflict or rules.frees_space(change)  # garbage collection waits until conflicts are recorded
 
         writable_bytes = self.reserve.writable_bytes()

@@ -1,6 +1,6 @@
 """Reads the ledger's SQLite file. Every record is verified, so damage raises Corrupt and is never served.
 
-Calls block. One native thread writes (`ledger_writer.py`), and other threads read through their own connections.
+Calls block. One native thread writes (`writer.py`), and other threads read through their own connections.
 """
 
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.

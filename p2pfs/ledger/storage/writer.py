@@ -6,7 +6,7 @@ from __future__ import annotations
 import collections
 import json
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
@@ -14,18 +14,17 @@ from typing import Any, NamedTuple, TypeVar
 
 from p2pfs import errors
 from p2pfs.disks import age_clock
-from p2pfs.disks.sqlite_transaction import shrink, transaction
+from p2pfs.disks.sqlite_files import shrink, transaction
 from p2pfs.formats.redundancy import Coding, coding_of
-from p2pfs.ledger.claims import Claims
 from p2pfs.ledger.raft.log import AppliedState
 from p2pfs.ledger.raft.messages import MAX_BODY_BYTES
-from p2pfs.ledger.rows import MIN_VERSION, TOO_LARGE, Row, RowKey, Txn, weight
+from p2pfs.ledger.rows import CLAIMED, MIN_VERSION, TOO_LARGE, Row, RowKey, Txn, weight
 from p2pfs.ledger.storage import ledger_schema as schema
 from p2pfs.ledger.storage.ledger_dump import DIGEST_MASK, row_checksum
 from p2pfs.ledger.storage.ledger_schema import KEY_COLUMNS, with_checksum
 from p2pfs.ledger.storage.reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
-from p2pfs.ledger.storage.reserve import WAL_BYTES
-from p2pfs.ledger.storage.rules import Batch, Rules, Summary
+from p2pfs.ledger.storage.reserved_space import WAL_BYTES
+from p2pfs.ledger.storage.transaction_hooks import Batch, Rules, Summary
 
 T = TypeVar("T")
 
@@ -283,3 +282,48 @@ def _dropped_roots(old: _Content, new: _Content) -> Iterator[str]:
         yield old.cid
     if old.coding and old.coding.map and old.coding.map != (new.coding and new.coding.map):
         yield str(old.coding.map)
+
+
+# --- claims --------------------------------------------------------------------------------------------
+# Decides on the leader which of the writers that compete for a row goes next: the one that has waited longest.
+#
+# Without this, the writer that is closest to the leader would win every time. A writer whose transaction conflicts gets
+# a *claim* on the rows that it read. Until it is back, younger writers may not change them (`buckets/fair_commits.py`).
+#
+# Claims only order writers, and preconditions alone keep the rows right. So a new leader starts without claims.
+
+CLAIM_S = 2.0
+"""How long a claim lasts if its writer does not come back."""
+
+
+class _Claim(NamedTuple):
+    names: frozenset[tuple[str, str, str]]
+    """The kind, bucket and key of each row."""
+    waiting_since_s: float
+    until_s: float
+
+
+class Claims:
+    """The claims of all writers. A transaction without a `turn` is not held up."""
+
+    def __init__(self) -> None:
+        self._by_writer: dict[int, _Claim] = {}
+
+    def decide(self, change: Txn, now_s: float, evaluate: Callable[[Txn], RowKey | None]) -> RowKey | None:
+        """Return the result of `evaluate`, or CLAIMED if an older writer has claimed a row that would be written."""
+        if change.turn is None:
+            return evaluate(change)
+        writer, since_s = change.turn.writer, now_s - change.turn.waited_ms / 1000
+        self._by_writer.pop(writer, None)
+        if self._by_writer and self._is_claimed(change, since_s, now_s):
+            return CLAIMED
+        conflict = evaluate(change)
+        if conflict is not None and writer:
+            names = frozenset(row_key[:3] for row_key in (conflict, *(row_key for row_key, _ in change.seen)))
+            self._by_writer[writer] = _Claim(names, since_s, now_s + CLAIM_S)
+        return conflict
+
+    def _is_claimed(self, change: Txn, since_s: float, now_s: float) -> bool:
+        self._by_writer = {writer: it for writer, it in self._by_writer.items() if it.until_s > now_s}
+        written = {row_key[:3] for row_key, _ in change.rows}
+        return any(it.waiting_since_s <= since_s and it.names & written for it in self._by_writer.values())

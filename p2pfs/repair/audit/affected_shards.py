@@ -32,7 +32,7 @@ def duties(view: ShardView, conditions: Conditions, replicas: int) -> object:
     own = rank, view.me in view.order, bool(view.order), view.me in conditions.faulty, conditions.is_draining
     if not is_counter(view):
         return own
-    states = [(id, id in view.reachable, id in conditions.faulty) for id in owners]
+    states = [(id, id in view.reachable or id in view.away, id in conditions.faulty) for id in owners]
     return own, states, min(view.eligible, replicas), min(view.members, replicas)
 
 

@@ -1,7 +1,7 @@
 """The audit, which keeps the blocks on this node equal to those that belong here (docs/internals/COPIES.md).
 
 This module builds its parts, decides when a pass runs (`passes.py`), and combines the results. A pass looks only at the
-shards in which something has changed (`backlog.py`).
+shards in which something has changed (`pending_changes.py`).
 """
 
 from __future__ import annotations
@@ -10,17 +10,15 @@ import itertools
 import math
 import time
 from collections.abc import Callable
-from typing import Any
 
 from p2pfs import green
 from p2pfs.catalog.anti_entropy import AntiEntropy
 from p2pfs.catalog.pins import Pin
-from p2pfs.cluster.own_disks import layout_of, present_disks
+from p2pfs.cluster.own_disks import layout_of, members_on_reserve, present_disks
 from p2pfs.config import Config
 from p2pfs.content.replicate import Replicator
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.stripes.expired_maps import ExpiredMaps, OrphanedMaps
-from p2pfs.content.stripes.rules.counts import StripeCounts
 from p2pfs.disks.buffers import BufferPool
 from p2pfs.disks.index.live_block import LiveBlock
 from p2pfs.disks.index.live_index import LiveIndexLost
@@ -29,6 +27,7 @@ from p2pfs.disks.set.registry import DRAINING
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.formats.placement import SHARDS
 from p2pfs.formats.problems import Problem
+from p2pfs.formats.stripes.status_records import StripeCounts
 from p2pfs.protocol import wire
 from p2pfs.repair.audit.affected_shards import format_shards
 from p2pfs.repair.audit.audit_counts import AuditCounts
@@ -42,15 +41,15 @@ from p2pfs.repair.audit.audit_schedule import (
     Verification,
     WalkHistory,
 )
-from p2pfs.repair.audit.backlog import Backlog
-from p2pfs.repair.audit.checkpoint import Checkpoint
+from p2pfs.repair.audit.checkpoint import Checkpoint, Rebalancing
 from p2pfs.repair.audit.disk_diff import DiskDiff
 from p2pfs.repair.audit.loss_watch import LossWatch
 from p2pfs.repair.audit.lost_pins import DamagedPin, LostPinFinder
 from p2pfs.repair.audit.passes import Passes, RegularAudit
+from p2pfs.repair.audit.pending_changes import Backlog
 from p2pfs.repair.gc_roots import GcRoots
 from p2pfs.repair.horizon import Horizon
-from p2pfs.repair.mark.live_set import SAVE_S, LiveSet
+from p2pfs.repair.mark.live_set import SAVE_S, LiveSet, SavedAudit
 from p2pfs.repair.remover import Remover
 from p2pfs.repair.repair_pace import Countdown, RepairPace
 from p2pfs.repair.resync import Resync
@@ -68,8 +67,6 @@ MEMBERS_POLL_S = 0.5
 REMOVALS_POLL_S = 0.02
 MAX_SEARCH_BLOCKS = 1000
 """The approximate limit on blocks held only by this node for which the affected pins are looked up."""
-MAX_LISTED_ROOTS = 100
-"""The maximum number of unreadable roots that STATUS lists."""
 MAX_LISTED_AT_START = 100_000
 """A node without a saved live set lists its disks in the first pass, if it has up to this many blocks."""
 
@@ -79,13 +76,13 @@ class Audit(Worker):
 
     def __init__(
         self, stripes: StripeStore, replicator: Replicator, anti_entropy: AntiEntropy, gc_roots: GcRoots,
-        config: Callable[[], Config],
+        config: Callable[[], Config], rebalancer: Callable[[], Rebalancing],
     ) -> None:
+        """The owner reports changes to `members_changed`, `pins_changed` and `resync.heal`."""
         super().__init__("audit")
         local, cluster, fetcher = stripes.here.local, stripes.exchange.cluster, stripes.fetcher
         self._local, self._cluster, self._maps, self._disks = local, cluster, stripes.loader, stripes.here.disks
         self._stripe_index = stripes.here.index
-        self._gc_roots = gc_roots
         self._config = config
         self._buffers = buffers = BufferPool("audit", BUFFERS * wire.MAX_BLOCK)
         self.backlog = backlog = Backlog()
@@ -96,7 +93,7 @@ class Audit(Worker):
         self.resync = Resync(
             local, fetcher, replicator, buffers, self.pace,
             lambda live: cluster.cap_replicas(live.replicas), lambda id: not cluster.member(id).drains, self._on_healed,
-            backlog.wake.set,
+            backlog.changes.notify, lambda: members_on_reserve(cluster),
         )
         data_dir = config().node.data_dir
         self.live_set = LiveSet(
@@ -112,7 +109,7 @@ class Audit(Worker):
             lambda: layout_of(cluster, self._disks), lambda: present_disks(cluster, self._disks),
             self._schedule.may_be_removed, stripes.reader.rebuildable,
         )
-        self.checkpoint = Checkpoint(stripes, self.live_set, self.diff, backlog)
+        self.checkpoint = Checkpoint(stripes, self.live_set, self.diff, backlog, rebalancer)
         self.stripes = StripeAudit(
             stripes, backlog, self.live_set, self.remover, self.horizon, config, self.pace, self._find_lost_pins
         )
@@ -122,7 +119,7 @@ class Audit(Worker):
         )
         self._lost_pin_finder = LostPinFinder(local, fetcher, gc_roots, buffers)
         self.parts = self.resync, self._lost_pin_finder, self._loss_watch, self.stripes, self.horizon
-        self._requests = AuditQueue(backlog.wake)
+        self._requests = AuditQueue(backlog.changes)
         self._members_deadline = 0.0
         self._regular = RegularAudit(
             stripes, anti_entropy, config, backlog, self.live_set, self.diff, self.passes,
@@ -133,24 +130,22 @@ class Audit(Worker):
 
     def start(self) -> None:
         """Start the worker. Its first pass is a walk, unless the saved live set is still valid."""
-        if saved := self.live_set.restore():
-            self._regular.verification = Verification(*saved["verification"])
-            history = WalkHistory(*saved["history"])
+        saved, checkpoint = self.live_set.restore() or (None, None)
+        if saved:
+            self._regular.verification = Verification(*saved.verification)
+            history = WalkHistory(*saved.history)
             if self.live_set.has_missed_rows:  # some may have replaced others
-                history = history._replace(removed_at=min(history.removed_at, saved["at"]))
+                history = history._replace(removed_at=min(history.removed_at, saved.at))
             self._set_period()
             self._schedule.resume(time.monotonic(), history, time.time() - time.monotonic())
             self.passes.unsearched = set(self.live_set.baseline.results)
         if self.live_set.walks.interrupted:
             self.backlog.add(AuditWork.WALK)
-        self.checkpoint.restore(saved["checkpoint"] if saved else {})
+        self.checkpoint.restore(checkpoint)
         if self._cluster.size > 1 or self._config().cluster.seeds:
             self._members_deadline = time.monotonic() + MEMBERS_TIMEOUT_S
-        self._cluster.on_change = self._members_changed
-        self._gc_roots.on_change(self.pins_changed)
-        self._local.on_corrupt = self.resync.heal
         super().start()
-        self._group.loop("worker", self._step)
+        self._group.loop("worker", self._step, wakes_on=[self.backlog.changes])
         self._group.loop("watch", self._watch)
 
     def progress(self) -> str:
@@ -170,7 +165,8 @@ class Audit(Worker):
 
     # --- changes -------------------------------------------------------------------------------------
 
-    def _members_changed(self) -> None:
+    def members_changed(self) -> None:
+        """Schedule a comparison after a change of the placement, or of who can be reached."""
         self.resync.reset_backoff()
         self._schedule.members_changed(time.monotonic(), self.passes.owes_sweep)
         self.backlog.hurry()
@@ -181,7 +177,7 @@ class Audit(Worker):
     def disks_changed(self) -> None:
         """Schedule a comparison after local blocks have appeared or vanished, as when a disk returns or fails."""
         self.backlog.suspect.update(range(SHARDS))
-        self._members_changed()
+        self.members_changed()
 
     def pins_changed(self, pins: list[Pin]) -> None:
         """Schedule work for new or changed records."""
@@ -192,7 +188,7 @@ class Audit(Worker):
             self._schedule.pins_removed(now)
         if not all(pin.removed for pin in pins):
             self._schedule.pins_added(now, are_queued)
-        self.backlog.wake.set()
+        self.backlog.changes.notify()
 
     def _lost_on_peer(self, shards: set[int], lost: set[int]) -> None:
         """Open blocks may explain why a peer misses some in `shards`, unless it says that they are `lost`."""
@@ -205,6 +201,7 @@ class Audit(Worker):
     def _on_healed(self, block: Multihash, is_replaced: bool) -> None:
         if is_replaced:  # it was written like a replica, and so may share a disk with another block of its stripe
             self.backlog.stripe_blocks.add(block)
+            self.backlog.changes.notify()
         else:
             self.backlog.blocks_lost(self._local.store.take_changed_shards() | {shard_of(block)}, RECHECK_S)
 
@@ -212,7 +209,7 @@ class Audit(Worker):
         self._lost_pin_finder.set_lost(lost := self.diff.lost | self.stripes.lost)
         self._schedule.note_losses(time.monotonic(), lost.keys())
         if lost:
-            self.backlog.wake.set()
+            self.backlog.changes.notify()
 
     # --- requests ------------------------------------------------------------------------------------
 
@@ -238,7 +235,7 @@ class Audit(Worker):
         """Wait until `report.waiting` includes all removals, unless a walk takes longer than `timeout_s`."""
         end = time.monotonic() + timeout_s
         if self._schedule.hurry_removals(time.monotonic(), timeout_s):
-            self.backlog.wake.set()
+            self.backlog.changes.notify()
             while not self.covers_removals and time.monotonic() < end:
                 green.sleep(REMOVALS_POLL_S)
 
@@ -321,15 +318,6 @@ class Audit(Worker):
             self._rebuilds.left_s(stripes.read_bytes) or stripes.read_bytes / rate,
         )
 
-    def state(self) -> dict[str, Any]:
-        """Return the audit's progress for STATUS."""
-        passes, report = self.passes, self.report
-        return {
-            "is_running": bool(passes.phase), "phase": passes.phase, "done": passes.done, "total": passes.total,
-            "last_end": passes.last_end, "last_s": round(report.seconds, 3), "is_current": self.is_current,
-            "held_up": report.gc_blocker, "unreadable": [str(cid) for cid in report.unreadable[:MAX_LISTED_ROOTS]],
-        }
-
     # --- the worker ----------------------------------------------------------------------------------
 
     def _set_period(self) -> None:
@@ -341,9 +329,9 @@ class Audit(Worker):
         cluster, blocks, stripes = self._cluster, self.diff.counts, self.stripes.counts
         self._fetches.note(time.monotonic(), blocks.missing_blocks, self.resync.fetched_blocks)
         self._rebuilds.note(time.monotonic(), stripes.read_bytes)
-        unrepaired = blocks.below_blocks + blocks.missing_blocks + self.diff.surplus.blocks
+        unrepaired = blocks.below_blocks + blocks.missing_blocks + self.diff.surplus.blocks * (not cluster.away)
         unrepaired += stripes.degraded + stripes.at_risk + len(self.stripes.missing_shards)
-        can_repair = self._schedule.covers_membership and not cluster.dead_members()
+        can_repair = self._schedule.covers_membership and not cluster.missing_members()
         self.trouble.note_repair(unrepaired if can_repair and self._schedule.period_s else 0, self.diff.live.blocks)
         stuck_peers = self._loss_watch.stuck
         self.stripes.recheck(set().union(*stuck_peers.values()))
@@ -356,7 +344,7 @@ class Audit(Worker):
         if self.has_compared and self.live_set.blocks is None:  # another worker has found the index damaged
             self.backlog.add(AuditWork.COMPARE)
         if self._disks.sleep.is_enabled and self._regular.due_at <= time.monotonic():  # the window has opened
-            self.backlog.wake.set()
+            self.backlog.changes.notify()
         self._update_blocker()
         return SAMPLE_S
 
@@ -364,7 +352,7 @@ class Audit(Worker):
         if self.report.gc_blocker and not self.passes.owes_sweep and not self.passes.phase:
             self.report.gc_blocker = self.passes.gc.blocker()
 
-    def _step(self) -> float:
+    def _step(self) -> green.Pause:
         self._set_period()
         now, wait_s = time.monotonic(), 0.0
         check_at = self._regular.due_at if self.has_compared else math.inf
@@ -389,8 +377,9 @@ class Audit(Worker):
         finally:
             self.passes.phase = ""
         if wait_s:
-            self.backlog.wake.wait(wait_s)
-            self.backlog.wake.clear()
+            return green.Idle(max_s=wait_s)
+        self._local.changes.notify()  # the pass has left work for others, perhaps after its last job
+        self.resync.wake()
         return 0.0
 
     def _run_pass(self, work: AuditWork) -> None:
@@ -412,7 +401,7 @@ class Audit(Worker):
         if self.report.unreadable:
             return True
         history, verification = self._schedule.history(time.time() - now), self._regular.verification
-        state = {"verification": verification, "history": history, "at": time.time()}
+        state = SavedAudit(verification[:], history[:], time.time())
         is_new, self._saved_verification = verification != self._saved_verification, verification
         return self.live_set.save_if_due(now, self._schedule.covers_pins_up_to, state, is_new)
 

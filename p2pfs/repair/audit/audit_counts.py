@@ -40,3 +40,25 @@ class AuditCounts(NamedTuple):
 def total(counts: Iterable[AuditCounts]) -> AuditCounts:
     """Sum the counts field by field."""
     return AuditCounts(*map(sum, zip(AuditCounts(), *counts, strict=True)))
+
+
+# --- states of shards ----------------------------------------------------------------------------------
+# The state of each shard as one character, for the console.
+
+UNKNOWN, EMPTY, HEALTHY, DEGRADED, SINGLE, UNAVAILABLE, LOST = "0123456"
+"""Shard states, from best to worst. A shard has the state of its worst block, or UNKNOWN if no responding node counts
+it.
+"""
+
+
+def shard_state(counts: AuditCounts) -> str:
+    """Return a shard's state from the audit counts of its blocks."""
+    if counts.lost_blocks:
+        return LOST
+    if counts.silent_blocks:
+        return UNAVAILABLE
+    if counts.single_blocks:
+        return SINGLE
+    if counts.below_blocks:
+        return DEGRADED
+    return HEALTHY if counts.live_blocks else EMPTY

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
 
 from p2pfs import errors, green
 from p2pfs.formats.ipld.cid import CID
@@ -37,18 +36,6 @@ class AuditReport:
     """Live blocks that no other member reports having. Set only if the request asked for it."""
     affected_pins: list[DamagedPin] = field(default_factory=list)
     """The pins that reference those blocks, as far as they were looked up."""
-
-    def to_wire(self) -> dict[str, Any]:
-        """Return the report as a JSON-compatible dict."""
-        amounts = {
-            f"{name}_{unit}": getattr(getattr(self, name), unit)
-            for name in ("fetched", "given_up", "collected", "waiting") for unit in ("blocks", "bytes")
-        }
-        return {
-            "pins": self.pins, "blocks": self.blocks, "bytes": self.bytes, **amounts,
-            "unreadable": [str(cid) for cid in self.unreadable], "held_up": self.gc_blocker,
-            "seconds": round(self.seconds, 3),
-        }
 
 
 class AuditRequest:
@@ -86,9 +73,8 @@ class AuditRequest:
 class AuditQueue:
     """The requests that wait for a pass."""
 
-    def __init__(self, wake: green.Event) -> None:
-        """`wake` is set when a request arrives."""
-        self._wake = wake
+    def __init__(self, arrived: green.Signal) -> None:
+        self._arrived = arrived
         self._requests: list[AuditRequest] = []
 
     def __len__(self) -> int:
@@ -97,7 +83,7 @@ class AuditQueue:
     def submit(self, request: AuditRequest) -> AuditRequest:
         """Queue a request, and return it."""
         self._requests.append(request)
-        self._wake.set()
+        self._arrived.notify()
         return request
 
     def serve(self, run_pass: Callable[[AuditRequest], AuditReport]) -> None:

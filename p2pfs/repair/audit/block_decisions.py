@@ -1,7 +1,7 @@
 """Decides whether a node should fetch, drop, count or garbage-collect a block.
 
 The audit compares the live set with the local disk. Each node decides from its own, possibly stale, view of the
-membership. That is safe because nothing here removes a block: `DROP` and `COLLECT` only propose it to `removal.py`.
+membership. That is safe because nothing here removes a block: `DROP` and `COLLECT` only propose it to `remover.py`.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ class ShardView(NamedTuple):
     """The number of members that may own the shard."""
     members: int = 0
     """That number if all dead members that are not forgotten returned; 0 means the same as `eligible`."""
+    away: frozenset[str] = frozenset()
+    """See `Cluster.away`."""
 
 
 class AuditAction(enum.Flag):
@@ -56,6 +58,11 @@ def owners(view: ShardView, live: LiveBlock) -> tuple[str, ...]:
     if live.replicas <= 0:
         return ()
     return view.order if live.is_branch else view.order[: target_replicas(view, live)]
+
+
+def reachable_replicas(view: ShardView, target: int) -> int:
+    """Return how many of so many replicas must be within reach: all but those of owners that are only away."""
+    return max(min(1, target), target - len(view.away.intersection(view.order[:target])))
 
 
 def is_counter(view: ShardView) -> bool:
@@ -96,7 +103,7 @@ def count_group(view: ShardView, group: Sequence[LiveBlock], replicas: int, is_c
         return AuditCounts()
     blocks, size = len(group), sum(live.size for live in group)
     counts = AuditCounts(live_blocks=blocks, live_bytes=size)
-    if replicas >= target:
+    if replicas >= reachable_replicas(view, target):
         return counts
     counts = counts._replace(below_blocks=blocks, below_bytes=size)
     if replicas == 1:

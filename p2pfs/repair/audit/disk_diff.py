@@ -18,21 +18,20 @@ from typing import NamedTuple
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.own_disks import PresentDisks
 from p2pfs.content.stripes.map_loader import MapLoader
-from p2pfs.disks.index.baseline import Baseline, Checked
+from p2pfs.disks.index.audit_baseline import Baseline, Checked
 from p2pfs.disks.index.live_block import CodedBlocks, LiveBlock, Proposal
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.formats.placement import SHARDS
 from p2pfs.repair.audit.affected_shards import Conditions
-from p2pfs.repair.audit.audit_counts import AuditCounts, total
+from p2pfs.repair.audit.audit_counts import EMPTY, UNKNOWN, AuditCounts, total
 from p2pfs.repair.audit.audit_report import AuditReport
 from p2pfs.repair.audit.block_decisions import ShardView, is_counter
 from p2pfs.repair.audit.compare_shard import Comparison, LiveBlocks, checksum, compare
 from p2pfs.repair.audit.replica_count import count_replicas, sole_replicas
 from p2pfs.repair.audit.shard_result import MAX_LOST, ShardResult, amount
-from p2pfs.repair.audit.shard_states import EMPTY, UNKNOWN
 from p2pfs.repair.garbage_collection import GcResult
-from p2pfs.repair.removal import Hold
+from p2pfs.repair.removal_rule import Hold
 from p2pfs.repair.remover import Remover
 from p2pfs.repair.resync_queue import ZERO_AMOUNT, Amount, ResyncQueue
 
@@ -181,8 +180,9 @@ class DiskDiff:
 
     @property
     def to_recheck(self) -> list[int]:
-        """The shards with missing, surplus or repairable blocks."""
-        return sorted(self._troubled.union(self._queue.missing_shards))
+        """The shards with missing, surplus or repairable blocks. A member's return brings those that wait for it."""
+        due = {shard for shard in self._troubled if not self._results[shard].waits_only_for(self._cluster.away)}
+        return sorted(due.union(self._queue.missing_shards))
 
     def next_to_recheck(self) -> list[int]:
         """Return those of them whose turn it is."""
@@ -237,9 +237,9 @@ class DiskDiff:
         cluster = self._cluster
         reachable = frozenset(member.id for member in cluster.members() if member.is_reachable)
         max_replicas = cluster.cap_replicas(1 << 16)
-        members = sum(not member.drains for member in cluster.members())
+        members, away = sum(not member.drains for member in cluster.members()), cluster.away
         return functools.cache(
-            lambda shard: ShardView(cluster.id, cluster.order(shard), reachable, max_replicas, members)
+            lambda shard: ShardView(cluster.id, cluster.order(shard), reachable, max_replicas, members, away)
         )
 
     # --- comparisons -----------------------------------------------------------------------------------

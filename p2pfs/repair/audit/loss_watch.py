@@ -6,13 +6,13 @@ import logging
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.formats.placement import SHARDS
-from p2pfs.protocol import wire
 from p2pfs.repair.audit.affected_shards import parse_shards
+from p2pfs.repair.verbs import REPAIR_STATE
 from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
@@ -20,7 +20,7 @@ log = logging.getLogger(__name__)
 ROUND_S = 5.0
 """The least time in which all peers are asked once."""
 STEP_S = 1.0
-"""The least time between two requests, and the interval of the local check."""
+"""The least time between two requests, and between two local checks."""
 TIMEOUT_S = 2.0
 
 
@@ -50,8 +50,8 @@ class LossWatch(Worker):
         self._reported: dict[str, _Report] = {}
         self._idle: set[str] = set()
         self._turn = 0
-        self._add_loop("local", self._check_local, delay_s=STEP_S)
-        self._add_loop("peers", self._ask_next, delay_s=ROUND_S)
+        self._add_loop("local", self._check_local, STEP_S, [local.changes])
+        self._add_loop("peers", self._ask_next, ROUND_S, [cluster.changes])
 
     @property
     def stuck(self) -> dict[str, set[int]]:
@@ -62,16 +62,16 @@ class LossWatch(Worker):
         """Return whether some peer has not said that its clients leave it idle."""
         return not self._idle.issuperset(self._reported) or (not self._turn and bool(self._cluster.live_peers()))
 
-    def _check_local(self) -> float:
+    def _check_local(self) -> green.Idle:
         if shards := self._local.store.take_changed_shards(only_losses=True):
             self._on_local_loss(shards)
-        return STEP_S
+        return green.Idle(STEP_S)
 
-    def _ask_next(self) -> float:
+    def _ask_next(self) -> green.Pause:
         peers = self._cluster.live_peers()
         self._reported = {it.member.id: self._reported.get(it.member.id, _NOTHING) for it in peers}
         if not peers:
-            return ROUND_S
+            return green.Idle(ROUND_S)
         self._turn += 1
         peer = peers[self._turn % len(peers)]
         try:
@@ -89,7 +89,7 @@ class LossWatch(Worker):
         if peer.member.fault:  # it fetches nothing, and so reports nothing as missing
             self._idle.add(peer.member.id)
             return _EVERYTHING
-        response = wire.parse_json(peer.call("probe", lambda it: it.request("HEALTH"), TIMEOUT_S), dict)
-        (self._stuck.add if response.get("is_stuck") else self._stuck.discard)(peer.member.id)
-        (self._idle.discard if response.get("is_busy", True) else self._idle.add)(peer.member.id)
-        return _Report(parse_shards(response.get("missing_shards")), parse_shards(response.get("lost_shards")))
+        state = peer.call("probe", lambda it: it.call(REPAIR_STATE, None), TIMEOUT_S)
+        (self._stuck.add if state.is_stuck else self._stuck.discard)(peer.member.id)
+        (self._idle.discard if state.is_busy else self._idle.add)(peer.member.id)
+        return _Report(parse_shards(state.missing_shards), parse_shards(state.lost_shards))

@@ -25,7 +25,6 @@ from p2pfs.worker import Worker
 MAX_REPORTED_PINS = 1000
 """The most pins to report. Beyond that, the operator checks pins individually with `explain`."""
 PAGE = 1000
-IDLE_S = 60.0
 
 
 class DamagedPin(NamedTuple):
@@ -47,10 +46,10 @@ class LostPinFinder(Worker):
         self._buffers = buffers
         self._lost: Mapping[Multihash, LiveBlock] = {}
         self._searched: Mapping[Multihash, LiveBlock] = self._lost
-        self._wake = green.Event()
+        self._lost_changed = green.Signal()
         self.pins: list[DamagedPin] = []
         """The result of the last search, newest first."""
-        self._add_loop("search", self._step)
+        self._add_loop("search", self._step, wakes_on=[self._lost_changed])
 
     def set_lost(self, lost: Mapping[Multihash, LiveBlock]) -> None:
         """Replace the set of lost blocks."""
@@ -59,18 +58,16 @@ class LostPinFinder(Worker):
         self._lost = lost
         if not lost:
             self._searched, self.pins = lost, []
-        self._wake.set()
+        self._lost_changed.notify()
 
     @property
     def is_current(self) -> bool:
         """Whether `pins` corresponds to the current set of lost blocks."""
         return self._searched is self._lost
 
-    def _step(self) -> float:
+    def _step(self) -> green.Pause:
         if self.is_current:
-            self._wake.wait(IDLE_S)
-            self._wake.clear()
-            return 0.0
+            return green.Idle()
         begin, lost = time.monotonic(), self._lost
         with self._buffers.buffer() as view:
             pins = self.search(view, lost)

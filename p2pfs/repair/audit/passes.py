@@ -24,8 +24,8 @@ from p2pfs.formats.placement import SHARDS
 from p2pfs.repair import trash
 from p2pfs.repair.audit.audit_report import AuditReport
 from p2pfs.repair.audit.audit_schedule import DEBOUNCE_S, AuditWork, Verification
-from p2pfs.repair.audit.backlog import Backlog
 from p2pfs.repair.audit.disk_diff import DiskDiff
+from p2pfs.repair.audit.pending_changes import Backlog
 from p2pfs.repair.garbage_collection import GarbageCollector, GcResult
 from p2pfs.repair.gc_roots import GcRoots
 from p2pfs.repair.horizon import Horizon
@@ -137,7 +137,7 @@ class Passes:
         if work is AuditWork.WALK:
             self._schedule.verify_s = self._live_set.checks.take_verify_s()
         self._schedule.end(work, now, bool(self._diff.to_recheck), math.inf)  # the regular audit decides on walks
-        if (counts.below_blocks or counts.missing_blocks) and not self._cluster.dead_members():
+        if (counts.below_blocks or counts.missing_blocks) and not self._cluster.missing_members():
             self._schedule.replicas_are_short(now, self._config().storage.gc_grace)
         if self._live_set.has_outgrown_table:
             self._schedule.walk_when_affordable(now)

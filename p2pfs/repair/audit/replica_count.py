@@ -16,9 +16,9 @@ from p2pfs.disks.index.live_block import LiveBlock, Proposal
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.repair.audit.audit_counts import AuditCounts, total
-from p2pfs.repair.audit.block_decisions import ShardView, count_group, owners, target_replicas
+from p2pfs.repair.audit.block_decisions import ShardView, count_group, owners, reachable_replicas, target_replicas
 from p2pfs.repair.audit.compare_shard import BlockGroup
-from p2pfs.repair.removal import View
+from p2pfs.repair.removal_rule import View
 
 PlacementLookup = Callable[[int], ShardView]
 
@@ -94,7 +94,7 @@ def count_replicas(
     unresponsive = _count_remote(cluster, queries, remote_replicas, mode)
     under_replicated = [
         live.block for placement, live_blocks, is_local in groups
-        if (needed := target_replicas(placement, live_blocks[0]) - is_local) > 0
+        if (needed := _expected_replicas(placement, live_blocks[0]) - is_local) > 0
         for live in live_blocks if remote_replicas.get(live.block, 0) < needed
     ]
     lacking = {
@@ -122,6 +122,10 @@ def count_replicas(
     counts.repairable.update(map(shard_of, striped))
     counts.degraded.update(map(shard_of, under_replicated))
     return counts
+
+
+def _expected_replicas(view: ShardView, live: LiveBlock) -> int:
+    return reachable_replicas(view, target_replicas(view, live))
 
 
 def _lacking(
@@ -173,7 +177,7 @@ def _summarize(
             state = count_group(placement, group, replicas, is_certain=not has_silent and not has_dead)
             shard = shard_of(group[0].block)
             states[shard].append(state)
-            is_short = replicas < target_replicas(placement, group[0])
+            is_short = replicas < _expected_replicas(placement, group[0])
             if is_short and (has_silent or any(it.block in lacking for it in group)):
                 repairable.add(shard)
             if state.lost_blocks:

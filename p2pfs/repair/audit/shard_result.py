@@ -11,10 +11,9 @@ from p2pfs.cluster.own_disks import PresentDisks
 from p2pfs.disks.index.live_block import LiveBlock
 from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.repair.audit.affected_shards import Conditions, duties
-from p2pfs.repair.audit.audit_counts import AuditCounts, total
+from p2pfs.repair.audit.audit_counts import EMPTY, UNKNOWN, AuditCounts, shard_state, total
 from p2pfs.repair.audit.block_decisions import ShardView, is_counter
 from p2pfs.repair.audit.compare_shard import Comparison, checksum
-from p2pfs.repair.audit.shard_states import EMPTY, UNKNOWN, shard_state
 from p2pfs.repair.resync_queue import ZERO_AMOUNT, Amount
 
 MAX_LOST = 200
@@ -66,8 +65,14 @@ class ShardResult:
 
     @property
     def state(self) -> str:
-        """The replication state (`health/dashboard_stats.py`). Unknown if another node counts the shard."""
+        """The replication state (`audit_counts.py`). Unknown if another node counts the shard."""
         return shard_state(self.counts) if self.counts.live_blocks else EMPTY if is_counter(self.view) else UNKNOWN
+
+    def waits_only_for(self, members: Set[str]) -> bool:
+        """Return whether all that is wrong is surplus blocks, each of which one of these members lacks."""
+        lacking = self.missing_by_owner or Counter()
+        has_other_trouble = self.counts.lost_blocks or self.is_repairable or lacking.total() < self.surplus.blocks
+        return not has_other_trouble and lacking.keys() <= members
 
     def holds_under(self, view: ShardView, conditions: Conditions) -> bool:
         """Return whether this node's duties are still the same."""

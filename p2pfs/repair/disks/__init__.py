@@ -1,1 +1,1 @@
-"""Watches a node's disks, keeps them in balance, and reports on them."""
+"""Watches a node's disks, and keeps them in balance."""

@@ -14,7 +14,7 @@ from p2pfs.disks.set.rebalance import Move, Rebalancer
 from p2pfs.formats.ipld.multihash import shard_of
 from p2pfs.protocol.wire import MAX_BLOCK, MAX_SMALL
 from p2pfs.repair.audit.audit import Audit
-from p2pfs.repair.removal import Hold
+from p2pfs.repair.removal_rule import Hold
 
 CONCURRENT_MOVES = 16
 """Concurrent moves share syncs."""

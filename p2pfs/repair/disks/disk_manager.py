@@ -7,12 +7,12 @@ import logging
 import math
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Container, Iterable
-from typing import Any
+from collections.abc import Callable, Collection, Container, Iterable, Iterator
 
 from p2pfs import errors, green
 from p2pfs.base.rate_limit import pause_after
 from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.cluster.own_disks import copies_by_rank
 from p2pfs.config import Config
 from p2pfs.content.blocks_in_flight import extra_threads
 from p2pfs.content.stripes.components import StripeStore
@@ -25,16 +25,16 @@ from p2pfs.disks.index.stripe_index import StripeIndexLost
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.disks.set.disk_set import Copies, DiskSet
 from p2pfs.disks.set.multi_store import MultiDiskStore
-from p2pfs.disks.set.rebalance import Among, Move, PackWalk, Rebalancer, ShardPlan, is_worth_walking, repairs
+from p2pfs.disks.set.pack_walk import PackWalk, Step, is_worth_walking
+from p2pfs.disks.set.rebalance import Among, Move, Rebalancer, ShardPlan, repairs
+from p2pfs.disks.set.registry import DRAINING
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.formats.placement import SHARDS
-from p2pfs.formats.problems import Problem
 from p2pfs.formats.redundancy import MAX_PARITY, parity_replicas
 from p2pfs.ledger.storage.ledger_recovery import keeping_vote
 from p2pfs.repair.audit.audit import Audit
 from p2pfs.repair.disks.block_mover import CONCURRENT_MOVES, MOVES_PER_ROUND, BlockMover
-from p2pfs.repair.disks.reports import DiskReports
-from p2pfs.repair.mark.live_set import LiveSet
+from p2pfs.repair.mark.live_set import LiveSet, RebalancerWork
 from p2pfs.repair.repair_pace import Countdown
 from p2pfs.repair.stripes.stripe_mover import disk_copies
 from p2pfs.worker import Worker
@@ -51,6 +51,8 @@ SHARDS_PER_JOB = 16
 BLOCKS_PER_JOB = 256
 COUNT_JOBS_PER_STEP = 8
 """Between two steps of a walk, so that the count ends early in it."""
+WALK_LANES, WALK_ROUND_S = 4, 2.0
+"""How many disks a walk copies from at once, and for how long before other work has its turn."""
 WALK_SHARDS = 4 * SHARDS
 """What a walk through the packs counts for in the estimate of the time left."""
 
@@ -59,13 +61,15 @@ _ExtraCopies = Counter[tuple[int, tuple[str, ...]]]
 """
 
 
-def open_disks(config: Config, node_id: str) -> tuple[LocalStore, DiskSet]:
-    """Open `data_dir`, which the caller has locked, and the disks that the configuration lists."""
+def open_disks(
+    config: Config, node_id: str, copies: Callable[[int], Copies], on_corrupt: Callable[[Multihash], None]
+) -> tuple[LocalStore, DiskSet]:
+    """Open `data_dir`, which the caller has locked, and the listed disks. This calls neither of the callbacks."""
     data_dir, storage = config.node.data_dir, config.storage
     is_direct = storage.page_cache == "reread"
     store = DiskStore(data_dir, storage.max_size or None, storage.reserve_free, is_direct=is_direct)
-    disks = DiskSet(str(data_dir), store, node_id, is_direct)
-    local = LocalStore(MultiDiskStore(disks), config.node.disk_threads)
+    disks = DiskSet(str(data_dir), store, node_id, is_direct, copies)
+    local = LocalStore(MultiDiskStore(disks), config.node.disk_threads, on_corrupt)
     with keeping_vote(data_dir / "ledger.sqlite", node_id, WITH_DISKS if storage.disks else 0):
         use_disks(local, disks, config)
     return local, disks
@@ -84,7 +88,7 @@ class DiskNeeds:
 
     def refresh(self) -> None:
         """Count the members. Dead ones count until they are forgotten, so that a failure does not fill the others."""
-        self.members = self._cluster.quorum(self._config().cluster.replicas)
+        self.members = self._cluster.cap_by_members(self._config().cluster.replicas)
 
     def copies(self, shard: int) -> Copies:
         """See `DiskSet.copies`."""
@@ -134,19 +138,20 @@ class DiskManager(Worker):
 
     def __init__(
         self, local: LocalStore, disks: DiskSet, cluster: Cluster, config: Callable[[], Config], audit: Audit,
-        stripes: StripeStore,
+        stripes: StripeStore, on_check: Callable[[], None],
     ) -> None:
+        """`on_check` is called whenever the state of a disk may have changed. It must not block."""
         super().__init__("disks")
         self.disks = disks
-        self.reports = DiskReports(disks, local, cluster, config)
         self.mover = BlockMover(local, disks, audit, stripes, self._group)
         self._local = local
         self._stripes = stripes
         self._cluster = cluster
         self._config = config
         self._audit = audit
+        self._on_check = on_check
         self._countdown = Countdown()
-        self._needs = DiskNeeds(cluster, config, audit.live_set, stripes)
+        self.needs = DiskNeeds(cluster, config, audit.live_set, stripes)
         self._contents = disks.contents()
         self._topology: object = None
         self._pressures: object = None
@@ -178,23 +183,21 @@ class DiskManager(Worker):
         """The changed shards that a walk has left to the pass, until they are planned."""
         self._losses: list[int] = []
         """The shards with a vanished copy that are being planned."""
+        self._is_idle = False
+        """Whether nothing has changed since the disks were last watched."""
+        self._pass_due = green.Signal()
 
     def start(self) -> None:
         """Start the workers."""
-        self._needs.refresh()
-        self.disks.copies = self._needs.copies
-        self._audit.checkpoint.rebalancer = self
-        self._group.loop("check", self._check)
-        self._group.loop("rebalance", self._rebalance)
-        self._group.loop("hardware", self.reports.hardware.step)
+        self.needs.refresh()
+        changes = self._local.changes, self._cluster.changes
+        self._group.loop("watch", self._watch, wakes_on=changes)
+        self._group.loop("check", self._check, wakes_on=changes)
+        self._group.loop("rebalance", self._rebalance, wakes_on=[*changes, self._pass_due])
 
     def progress(self) -> str:
         """Return how much is left to rebalance."""
         return f"{self.pending_shards} of {SHARDS} shards to go" if self.pending_shards else ""
-
-    def problems(self) -> list[Problem]:
-        """Return the problems of the disks and of the replicas on them."""
-        return self.reports.problems(self.short_blocks, self.single_blocks, self.has_unchecked_copies)
 
     @property
     def pending_shards(self) -> int:
@@ -245,26 +248,34 @@ class DiskManager(Worker):
         return +Counter({
             (coded, rank): min(copies, disks) - 1
             for coded in (0, *range(2, MAX_PARITY + 2))
-            for rank, copies in self.reports.copies_by_rank(coded or replicas).items()
+            for rank, copies in copies_by_rank(self._cluster, coded or replicas).items()
         })
 
     # --- checks --------------------------------------------------------------------------------------
 
-    def _check(self) -> float:
-        self._needs.refresh()
-        self.reports.hardware.notice_failing()
+    def _watch(self) -> green.Pause:
+        """A disk announces neither its failure nor another program's files, so this is the one loop that polls."""
+        if not self.disks.is_used:
+            return green.Idle(CHECK_INTERVAL_S)
+        is_idle, self._is_idle = self._is_idle, True
+        if self.disks.watch(is_idle):
+            self._local.changes.notify()
+        return CHECK_INTERVAL_S
+
+    def _check(self) -> green.Pause:
+        self._is_idle = False
+        self.needs.refresh()
+        self._on_check()
         if self.disks.is_used:
-            self.disks.check()
-            self.reports.hardware.log_states()
             self._countdown.note(time.monotonic(), self._work_left())
             self.notice_changes()
-        return CHECK_INTERVAL_S
+        return CHECK_INTERVAL_S if self._pending or self._resumed else green.Idle(CHECK_INTERVAL_S)
 
     def notice_changes(self) -> None:
         """See `Rebalancing.notice_changes`."""
         if not self.disks.is_used:
             return
-        self._needs.refresh()
+        self.needs.refresh()
         self.disks.refresh()
         if (contents := self.disks.contents()) != self._contents:
             self._contents = contents
@@ -281,20 +292,21 @@ class DiskManager(Worker):
             self._topology, self._pressures = topology, pressures
             self._pending, self._are_empty_shards_pending = set(range(SHARDS)), True
             self._walk, self._counted = None, set()
+            self._pass_due.notify()
 
     def _sampled_copies(self) -> object:
-        return [self._needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], self._extra_copies()
+        return [self.needs.copies(shard) for shard in range(0, SHARDS, SHARDS // 16)], self._extra_copies()
 
     # --- checkpoints ---------------------------------------------------------------------------------
 
     def _layout(self) -> str:
-        return f"{self.disks.layout()} {self._sampled_copies()} {self._needs.members}"
+        return f"{self.disks.layout()} {self._sampled_copies()} {self.needs.members}"
 
-    def remaining_work(self) -> dict[str, Any]:
+    def remaining_work(self) -> RebalancerWork:
         """See `Rebalancing.remaining_work`."""
         self.notice_changes()
         if self._pressures != self.disks.pressures():  # no pass has been planned for these disks
-            return {}
+            return RebalancerWork()
         work, store = DirtyBlocks(), self._local.store
         work.shards.update(self._pending, self._losses, store.lost_shards)
         for scope in (self._open(self._unfinished), self._running):
@@ -303,17 +315,17 @@ class DiskManager(Worker):
             work.shards |= it.shards
             work.update(it.blocks.copy())
         blocks = sorted(it.hex() for it in work.blocks)
-        return {"layout": self._layout(), "shards": sorted(work.shards), "blocks": blocks}
+        return RebalancerWork(self._layout(), tuple(sorted(work.shards)), tuple(blocks))
 
-    def resume(self, work: dict[str, Any], changed: DirtyBlocks) -> None:
+    def resume(self, work: RebalancerWork, changed: DirtyBlocks) -> None:
         """See `Rebalancing.resume`."""
-        if work.get("layout") == self._layout():
-            self._pending, self._with_unpinned = changed.shards.union(work["shards"]), set(range(SHARDS))
-            self._resumed.update(changed.blocks.union(map(bytes.fromhex, work["blocks"])))
+        if work.layout == self._layout():
+            self._pending, self._with_unpinned = changed.shards.union(work.shards), set(range(SHARDS))
+            self._resumed.update(changed.blocks.union(map(bytes.fromhex, work.blocks)))
 
     # --- rebalancing ---------------------------------------------------------------------------------
 
-    def _rebalance(self) -> float:
+    def _rebalance(self) -> green.Pause:
         audit = self._audit
         if not self._stripes.loader.is_loaded or audit.live_set.blocks is None or audit.checkpoint.is_resuming:
             return CHECK_INTERVAL_S
@@ -321,19 +333,24 @@ class DiskManager(Worker):
             return self._rebalance_some()
         except (StripeIndexLost, LiveIndexLost):
             self._topology = None  # all shards are planned again
+            self._local.changes.notify()
             return CHECK_INTERVAL_S
 
-    def _rebalance_some(self) -> float:
+    def _rebalance_some(self) -> green.Pause:
         store = self._local.store
-        if self.disks.sole or any(disk.is_starting for disk in self.disks.disks):
+        if self.disks.sole:
+            return green.Idle(CHECK_INTERVAL_S)
+        if any(disk.is_starting for disk in self.disks.disks):
             return CHECK_INTERVAL_S
-        rebalancer, pending = Rebalancer(self.disks, self._needs), self._pending
+        rebalancer, pending = Rebalancer(self.disks, self.needs), self._pending
         if self._are_empty_shards_pending and pending:
             self._are_empty_shards_pending = False
             pending &= self._local.run(rebalancer.occupied_shards) | self._unfinished.keys()
         written_at = store.short_write_at
         knows_pin = self._knows_pin(written_at)
-        self._audit.backlog.stripe_blocks.include(store.duplicated.take())
+        if store.duplicated:
+            self._audit.backlog.stripe_blocks.include(store.duplicated.take())
+            self._audit.backlog.changes.notify()
         self._add_changes(store.misplaced)
         misplaced = self._running = (self._resumed or store.misplaced).take(SHARDS_PER_JOB, BLOCKS_PER_JOB)
         if is_walking := self._walk_on():
@@ -370,17 +387,27 @@ class DiskManager(Worker):
             return False
         if not walk.only_copies:
             self._count_some(walk.rebalancer)
-        ready = self.mover.ready_to_drain()
-        moves, contents = self._local.run(walk.step)
-        moves = self.mover.allowed(moves, ready, set())
-        if walk.only_copies and not self.disks.is_short:
-            self.mover.moved_bytes += self._local.run(walk.rebalancer.copy, moves, contents)
-        else:
-            self.mover.move(walk.rebalancer, moves, set())
-        self._audit.pace.throttle(sum(map(len, contents.values())))
+        if walk.only_copies and not self.disks.is_short:  # some disks are read while another is written
+            green.run_all("walk", [functools.partial(self._copy_along, walk, it) for it in walk.lanes[:WALK_LANES]])
+        elif step := self._next_step(walk, walk.lanes[0]):
+            self.mover.move(walk.rebalancer, step.moves, set())
         if walk.only_copies and not walk.share_left:
             self._await_horizon()
         return True
+
+    def _copy_along(self, walk: PackWalk, lane: Iterator[Step]) -> None:
+        until = time.monotonic() + WALK_ROUND_S
+        while not self.disks.is_short and time.monotonic() < until and (step := self._next_step(walk, lane)):
+            written_bytes = self._local.run(walk.rebalancer.copy, *step)
+            self.mover.moved_bytes += written_bytes
+
+    def _next_step(self, walk: PackWalk, lane: Iterator[Step]) -> Step | None:
+        ready = self.mover.ready_to_drain()
+        if (step := self._local.run(next, lane, None)) is None:
+            walk.lanes.remove(lane)
+            return None
+        self._audit.pace.throttle(sum(map(len, step.contents.values())))
+        return step._replace(moves=self.mover.allowed(step.moves, ready, set()))
 
     def _count_some(self, rebalancer: Rebalancer) -> None:
         """Repair and count the next pending shards, so that health need not wait for the removal of old copies."""
@@ -428,7 +455,7 @@ class DiskManager(Worker):
             horizon.request()
         return horizon.cutoff_at >= self._stores_ended_at
 
-    def _when_idle(self, rebalancer: Rebalancer) -> float:
+    def _when_idle(self, rebalancer: Rebalancer) -> green.Pause:
         if (begin := time.monotonic()) >= self._retry_at:
             moved_bytes = self.mover.moved_bytes
             due = (shard for shard, it in self._unfinished.items() if it.needs_retry or it.open_blocks)
@@ -436,10 +463,14 @@ class DiskManager(Worker):
             wasted_s = time.monotonic() - begin if self.mover.moved_bytes == moved_bytes else 0.0
             self._retry_at = time.monotonic() + max(RETRY_S, pause_after(wasted_s, RETRY_PAUSE_FACTOR, MAX_RETRY_S))
         try:
-            self._local.run(rebalancer.mark_drained)
+            self._local.run_check(rebalancer.mark_drained)
         except errors.P2pfsError as error:
             log.warning("cannot check whether a disk is drained: %s", error)
-        return CHECK_INTERVAL_S
+        store, is_draining = self._local.store, any(disk.mode == DRAINING for disk in self.disks.disks[1:])
+        has_uncounted_write = store.short_write_at > self._counted_write_at
+        if self.pending_shards or self._unfinished or store.misplaced or has_uncounted_write or is_draining:
+            return CHECK_INTERVAL_S  # these wait for the horizon or for a retry
+        return green.Idle(CHECK_INTERVAL_S)
 
     def _balance_until_change(self, rebalancer: Rebalancer, shards: list[int]) -> None:
         for first in range(0, len(shards), SHARDS_PER_JOB):

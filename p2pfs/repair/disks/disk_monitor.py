@@ -9,9 +9,9 @@ from collections.abc import Callable
 from p2pfs import errors, green
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.swim.member import MAX_CAPACITY
-from p2pfs.cluster.swim.membership import Membership
 from p2pfs.config import Config
-from p2pfs.disks.disk_report import NO_WRITABLE_DISK
+from p2pfs.disks.blocks.disk_store import SAMPLE_INTERVAL_S
+from p2pfs.disks.fill_level import NO_WRITABLE_DISK
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.disks.set.disk_set import DiskSet
 from p2pfs.disks.set.disk_sleep import LOOK_S, DiskSleep
@@ -33,9 +33,9 @@ RECOUNT_RETRY_S = 600.0
 INDEX_INTERVAL_S = 2.0
 
 
-def node_weight(config: Config, disks: DiskSet | None) -> float:
+def node_weight(config: Config, disks: DiskSet) -> float:
     """Return the node's placement weight. A missing disk does not change it, so that its absence moves no shards."""
-    if disks is None or config.node.capacity_from != "disks" or not disks.is_used or not disks.active_count():
+    if config.node.capacity_from != "disks" or not disks.is_used or not disks.active_count():
         return config.node.capacity
     size = min(disks.active_size(), config.storage.max_size or disks.active_size())
     return min(max(float(f"{size / TERABYTE:.3g}"), MIN_CAPACITY), MAX_CAPACITY)
@@ -49,14 +49,14 @@ class DiskMonitor(Worker):
     """
 
     def __init__(
-        self, local: LocalStore, membership: Membership, config: Callable[[], Config],
-        on_disk_replaced: Callable[[errors.P2pfsError], None], disks: DiskSet | None = None,
+        self, local: LocalStore, cluster: Cluster, config: Callable[[], Config],
+        on_disk_replaced: Callable[[errors.P2pfsError], None], disks: DiskSet,
     ) -> None:
         """`on_disk_replaced` is called if a different data directory has replaced the one that the node opened."""
         super().__init__("disk-monitor")
         self._local = local
         self._disks = disks
-        self._membership = membership
+        self._cluster, self._membership = cluster, cluster.membership
         self._config = config
         self._on_disk_replaced = on_disk_replaced
         self._checker: green.Greenlet | None = None
@@ -64,13 +64,14 @@ class DiskMonitor(Worker):
         self._free_bytes = 0
         self._failed_at: float | None = None
         self._add_loop("disk", self._step)
-        self._add_loop("disks", self._report_disks)
+        self._add_loop("disks", self._report_disks, wakes_on=[local.changes])
 
-    def _report_disks(self) -> float:
-        if self._disks is not None and self._disks.is_used:
+    def _report_disks(self) -> green.Idle:
+        if self._disks.is_used:
             self._membership.report_disks(*self._disks.working())
-            return REPORT_INTERVAL_S
-        return CHECK_INTERVAL_S
+        if self._membership.is_alone:  # otherwise gossip does this every second
+            self._cluster.changed()
+        return green.Idle(REPORT_INTERVAL_S)
 
     def _step(self) -> float:
         if self._checker is None or self._checker.dead:
@@ -80,11 +81,14 @@ class DiskMonitor(Worker):
         return CHECK_INTERVAL_S
 
     def _check_disk(self) -> None:
-        store = self._local.store
+        def check() -> None:
+            self._fault = store.fault()
+            if not self._fault:  # the listed disks have checks of their own
+                self._free_bytes = disks.fill().free if disks.is_used else store.free_bytes()
+
+        store, disks = self._local.store, self._disks
         try:
-            self._fault = self._local.run(store.fault)
-            if not self._fault:
-                self._free_bytes = self._local.run(store.free_bytes)
+            self._local.run_check(check)
         except errors.Unready as error:
             self._on_disk_replaced(error)
         except errors.P2pfsError as error:
@@ -97,9 +101,11 @@ class DiskMonitor(Worker):
             self._failed_at = now if fault else None
         failed_s = 0.0 if self._failed_at is None else now - self._failed_at
         self._membership.report_disk(self._local.usage().bytes, self._free_bytes, fault, int(failed_s))
-        self._report_disks()
         is_out = self._failed_at is not None and failed_s >= config.repair.out_after
         self._membership.update_self(capacity=0.0 if is_out else node_weight(config, self._disks))
+        self._report_disks()
+        if self._membership.me.fill.is_short != me.fill.is_short:
+            self._local.changes.notify()
 
 
 def _log_change(before: str, fault: str, config: Config) -> None:
@@ -118,12 +124,12 @@ def _log_change(before: str, fault: str, config: Config) -> None:
 class BlockCounter(Worker):
     """Counts the stored blocks every day, and when the block index has to be rebuilt. It waits while the disk fails."""
 
-    def __init__(self, local: LocalStore, cluster: Cluster, audit: Audit, sleep: DiskSleep | None = None) -> None:
+    def __init__(self, local: LocalStore, cluster: Cluster, audit: Audit, sleep: DiskSleep) -> None:
         super().__init__("recount", green.Group("node"))
         self._local, self._cluster, self._audit = local, cluster, audit
-        self._sleep = sleep or DiskSleep()
+        self._sleep = sleep
         self._add_loop("recount", self._recount)
-        self._add_loop("index", self._check_index, delay_s=INDEX_INTERVAL_S)
+        self._add_loop("index", self._check_index, INDEX_INTERVAL_S, [local.changes])
 
     def _recount(self) -> float:
         if not self._sleep.allows_routine():
@@ -139,9 +145,9 @@ class BlockCounter(Worker):
             return RECOUNT_RETRY_S
         return 24 * 3600.0
 
-    def _check_index(self) -> float:
+    def _check_index(self) -> green.Pause:
         try:
-            if not self._cluster.has_disk_fault and not self._local.run(self._local.store.check_index):
+            if not self._cluster.has_disk_fault and not self._local.run_check(self._local.store.check_index):
                 self._local.recount()
                 if not self._local.run(self._local.store.check_index):
                     return RECOUNT_RETRY_S
@@ -149,4 +155,6 @@ class BlockCounter(Worker):
         except errors.P2pfsError as error:
             log.info("the block index is not rebuilt yet: %s", error)
             return RECOUNT_RETRY_S
-        return INDEX_INTERVAL_S
+        if self._local.store.has_new_losses:
+            self._local.changes.notify()
+        return green.Idle(INDEX_INTERVAL_S, SAMPLE_INTERVAL_S)

@@ -6,7 +6,7 @@ import logging
 import time
 from collections.abc import Callable, Iterator
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.disks.packs.pack_store import ROUND_S
@@ -34,7 +34,7 @@ class PackWorker(Worker):
         self._retry_at: dict[Disk, float] = {}
         self._errors: dict[Disk, str] = {}
         self._failing_since: dict[Disk, float] = {}
-        self._add_loop("look", self._look, delay_s=INTERVAL_S)
+        self._add_loop("look", self._look, INTERVAL_S, [local.changes])
 
     def progress(self) -> str:
         """Return how much is left to pack."""
@@ -49,7 +49,7 @@ class PackWorker(Worker):
     def _obstacle(self, disk: Disk) -> str:
         return (self._errors.get(disk) or store.packs.obstacle()) if (store := disk.store) else ""
 
-    def _look(self) -> float:
+    def _look(self) -> green.Pause:
         failing = filter(self._obstacle, self._disks.readable())
         self._failing_since = {it: self._failing_since.get(it, time.monotonic()) for it in failing}
         self._retry_at = {disk: at for disk, at in self._retry_at.items() if at > time.monotonic()}
@@ -61,7 +61,9 @@ class PackWorker(Worker):
                 self._group.spawn("disk", self._work, disk, store)
             else:
                 self._errors.pop(disk, None)
-        return INTERVAL_S
+        has_doubts = any(store.index.packs.doubted for disk in self._disks.disks if (store := disk.store))
+        is_waiting = self._busy or self._retry_at or self._failing_since or has_doubts
+        return INTERVAL_S if is_waiting else green.Idle(INTERVAL_S)
 
     def _work(self, disk: Disk, store: DiskStore) -> None:
         try:
@@ -88,4 +90,5 @@ class PackWorker(Worker):
 
 def _unpacked(disk: Disk) -> int:
     """A disk that takes no blocks, such as an unlisted `data_dir`, packs none."""
-    return len(store.index.unpacked_shards) if (store := disk.store) and store.is_packing and disk.is_writable else 0
+    store = disk.store
+    return len(store.index.unpacked_shards) if store and store.packs.takes(0) and disk.is_writable else 0

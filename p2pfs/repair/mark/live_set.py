@@ -11,12 +11,13 @@ import itertools
 import math
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from p2pfs import errors, green
 from p2pfs.catalog.pins import Key, Pin
 from p2pfs.content.fetch_block import Fetcher
 from p2pfs.disks.buffers import BufferPool
+from p2pfs.disks.index.audit_baseline import Stamp
 from p2pfs.disks.index.live_block import CodedBlocks, LiveBlock
 from p2pfs.disks.index.live_index import LiveIndex, LiveIndexLost
 from p2pfs.disks.index.live_table import LiveTable, by_block
@@ -26,11 +27,10 @@ from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.formats.placement import SHARDS
 from p2pfs.repair.audit.audit_report import AuditReport
 from p2pfs.repair.audit.compare_shard import LiveBlocks
-from p2pfs.repair.gc_roots import Basis, GcRoots, Position
+from p2pfs.repair.gc_roots import GcRoots, Position, RootSources
 from p2pfs.repair.mark.mark import PAGE, Marker
 from p2pfs.repair.mark.pin_queue import PinQueue
-from p2pfs.repair.mark.walk import Walks
-from p2pfs.repair.mark.walk_checks import WalkChecks
+from p2pfs.repair.mark.walk import WalkChecks, Walks
 
 T = TypeVar("T")
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
@@ -88,6 +88,44 @@ class LiveSetUpdate(NamedTuple):
     """The size of the blocks with replicas that are now in stripes. Only a walk finds that they need fewer."""
 
 
+class SavedAudit(NamedTuple):
+    """The audit's schedule, which is saved with the live set."""
+
+    verification: tuple[int, float]
+    """A `Verification`."""
+    history: tuple[float, float, float, bool]
+    """A `WalkHistory`."""
+    at: float
+    """A Unix time."""
+
+
+class RebalancerWork(NamedTuple):
+    """What is left to move between the disks. Without a layout, all shards are planned again."""
+
+    layout: str = ""
+    shards: tuple[int, ...] = ()
+    blocks: tuple[str, ...] = ()
+    """Multihashes, in hex."""
+
+
+class SavedCheckpoint(NamedTuple):
+    """The states of the other indexes and of the rebalancer, which are saved with the baseline."""
+
+    disks: dict[str, Stamp | None]
+    stripes: Stamp | None
+    rebalancer: RebalancerWork
+
+
+class _SavedState(NamedTuple):
+    position: tuple[str, int, int, list[int]]
+    since_ms: int
+    oldest_removal_ms: float
+    has_low_replica_pins: bool
+    pins: int
+    files: str
+    audit: SavedAudit
+
+
 class LiveSet:
     """The live set (`table`) of the last walk, and the pins that have arrived since."""
 
@@ -108,8 +146,8 @@ class LiveSet:
         """Whether queued pins were left to a walk that has not ended yet."""
         self.walks = Walks(local, gc_roots, folder)
         self.checks = WalkChecks(self.walks, gc_roots, self._verify_restored)
-        self._basis: Basis | None = None
-        """The basis of `blocks`, which follows once the last walk's result has replaced all of them."""
+        self._sources: RootSources | None = None
+        """Those of `blocks`. They follow once the last walk's result has replaced all blocks."""
         self._since_ms = 0
         """Content removed before this time is no longer retained."""
         self._group = green.Group("live-set")
@@ -163,12 +201,12 @@ class LiveSet:
     @property
     def is_outdated(self) -> bool:
         """Whether the catalog or the ledger was replaced since the walk, so that pins may have arrived unnoticed."""
-        return self._basis != self._gc_roots.basis
+        return self._sources != self._gc_roots.sources
 
     @property
     def version(self) -> object:
         """A value that changes when a walk changes the set, or it becomes outdated. Else records are only added."""
-        return self._revision, self._index.revision, self._gc_roots.basis
+        return self._revision, self._index.revision, self._gc_roots.sources
 
     @property
     def retains_since_ms(self) -> int:
@@ -199,30 +237,30 @@ class LiveSet:
         """Like `look_up`, for `CodedBlocks.replicas`."""
         return CodedBlocks.among(self.look_up(blocks).values()).replicas
 
-    def restore(self) -> dict[str, Any] | None:
-        """Open the saved live set if it lacks at most the latest rows, and return the state saved with it.
+    def restore(self) -> tuple[SavedAudit, SavedCheckpoint | None] | None:
+        """Open the saved live set if it lacks at most the latest rows, and return what was saved with it.
 
         This does not yield, so that no pin arrives between the check and the first call of `queue_pins`.
         """
         self.walks.restore()
-        saved, position = self._index.load(), self._gc_roots.position
-        if saved and saved.get("files") != self._gc_roots.files():  # damage to the earlier ones may have hidden a root
+        saved, position = self._index.load(_SavedState), self._gc_roots.position
+        if saved and saved.files != self._gc_roots.files():  # damage to the earlier ones may have hidden a root
             saved = None
-        if saved is None or position is None or not (earlier := Position(*saved["position"])).leads_to(position):
+        if saved is None or position is None or not (earlier := Position(*saved.position)).leads_to(position):
             self._index.remove()  # another history may reach its position later
             return None
         try:
-            checkpoint = self._index.load_baseline()
+            checkpoint = self._index.load_baseline(SavedCheckpoint)
         except LiveIndexLost:
             return None
         if (earlier.digest, earlier.partitions) != (position.digest, position.partitions):
             self._missed = earlier, position
-        self._marked_pins = saved["pins"]
-        self._is_indexed, self._since_ms, self.oldest_removal_ms = True, saved["since_ms"], saved["oldest_removal_ms"]
-        self._basis = self._gc_roots.basis
+        self._marked_pins = saved.pins
+        self._is_indexed, self._since_ms, self.oldest_removal_ms = True, saved.since_ms, saved.oldest_removal_ms
+        self._sources = self._gc_roots.sources
         self.low_replica_pins = self._next_low_replica_pins = LowReplicaPins(self._replicas())
-        self._has_uncounted_pins = saved["has_low_replica_pins"]
-        return dict(saved["audit"], checkpoint=checkpoint)
+        self._has_uncounted_pins = saved.has_low_replica_pins
+        return saved.audit, checkpoint
 
     def count_low_replica_pins(self) -> None:
         """After `restore` or a resumed walk, read the catalog's pins if some have too few replicas."""
@@ -231,7 +269,7 @@ class LiveSet:
                 self.low_replica_pins.update(page)
             self._has_uncounted_pins = False
 
-    def save_if_due(self, now: float, covers: Callable[[float], bool], state: dict[str, Any], is_new: bool) -> bool:
+    def save_if_due(self, now: float, covers: Callable[[float], bool], state: SavedAudit, is_new: bool) -> bool:
         """Record up to which position the index has all roots. Returns False if this must be repeated after SAVE_S.
 
         `covers` says whether the pins that had arrived by a time were added, and `is_new` whether `state` has changed.
@@ -249,11 +287,10 @@ class LiveSet:
         if not (files := self._local.run(self._gc_roots.files)) or self.is_outdated:
             return True
         with contextlib.suppress(LiveIndexLost):  # the next pass uses the table, or walks
-            self._local.run(self._index.save, {
-                "position": position, "since_ms": self._since_ms, "oldest_removal_ms": self.oldest_removal_ms,
-                "has_low_replica_pins": self._has_uncounted_pins or self.low_replica_pins.count > 0,
-                "pins": self._marked_pins, "files": files, "audit": state,
-            })
+            self._local.run(self._index.save, _SavedState(
+                position[:], self._since_ms, self.oldest_removal_ms,
+                self._has_uncounted_pins or self.low_replica_pins.count > 0, self._marked_pins, files, state,
+            ))
         self._saved, self._candidate = position, None if position == current else (current, now)
         return position == current
 
@@ -359,11 +396,11 @@ class LiveSet:
                 for first in range(0, SHARDS, step):
                     on_changed(self._local.run(_copy, table, self._index, range(SHARDS)[first : first + step]))
                     between_jobs()
-                self._is_indexed, self._basis = True, self.walks.basis
+                self._is_indexed, self._sources = True, self.walks.sources
                 return
         except LiveIndexLost:
             pass  # it is logged, and the table serves instead
-        self._is_indexed, self._basis = False, self.walks.basis
+        self._is_indexed, self._sources = False, self.walks.sources
         on_changed(range(SHARDS) if self._changed is None else self._changed)
         self._changed = set()
         self._local.run(self._index.remove)

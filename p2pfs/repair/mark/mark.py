@@ -78,7 +78,7 @@ class Marker:
 
     def __init__(
         self, local: LocalStore, fetcher: BranchSource, view: memoryview, add: Callable[[list[LiveBlock]], None],
-        is_paced: bool = True,
+        is_paced: bool = True, on_stripes: Callable[[Sequence[Stripe]], None] = lambda stripes: None,
     ) -> None:
         """`view` is a 2 MiB buffer for the walk's exclusive use. `add` is called in a native thread."""
         self._local = local
@@ -87,7 +87,7 @@ class Marker:
         self._add = add
         self._is_paced, self._rested_at = is_paced, time.monotonic()
         self._visited: dict[tuple[Multihash, bool, bool, bool], int] = {}
-        self.on_stripes: Callable[[Sequence[Stripe]], None] = lambda stripes: None
+        self._on_stripes = on_stripes
         """Called in a native thread, for each block of a map."""
         self.unreadable: list[CID] = []
         """Roots with an unreadable branch or stripe map, whose blocks are only partly known.
@@ -172,7 +172,7 @@ class Marker:
     def _mark_children(self, cid: CID, block: bytes | memoryview, need: _Need) -> Sequence[CID]:
         if need.is_map:
             stripes, branches = stripe_map.decode(cid, block)
-            self.on_stripes(stripes)
+            self._on_stripes(stripes)
             live_blocks = [live for stripe in stripes for live in need.stripe(stripe)]
         else:
             children = dag.children(cid, block)

@@ -11,8 +11,11 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from p2pfs import errors, green
 from p2pfs.catalog.pins import Pin
+from p2pfs.disks.index.live_index import LiveIndexLost
 from p2pfs.disks.index.live_table import Excerpt, Flushed, LiveTable
+from p2pfs.disks.index.stripe_index import StripeIndexLost
 from p2pfs.disks.json_checksum import add_checksum, has_valid_checksum
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.ledger.rows import MAX_SEQ
@@ -105,13 +108,13 @@ class MarkCache:
         self._local = local
         self._gc_roots = gc_roots
         self._live_set = live_set
-        self._basis = gc_roots.basis
+        self._sources = gc_roots.sources
         self._complete_up_to = gc_roots.complete_up_to
         self._segments: list[MarkSegment] = []
 
     def walk(self, previous: MarkCache | None, marker: Marker, count: Count, after: int = 0) -> None:
         """Mark the blocks of the rows after a change. The live set of `previous` must be open."""
-        if previous is not None and previous._basis == self._basis:
+        if previous is not None and previous._sources == self._sources:
             for segment in previous._segments:
                 if (copied := self._copy(segment, previous._live_set)) is not None:
                     self._mark_range(after, segment.after, marker, count)
@@ -161,8 +164,8 @@ class Walks:
         self.completed = 0
         self.is_resumed = False
         """Whether the last walk began before the start, so that it has content that was removed since."""
-        self.basis = gc_roots.basis
-        """The basis at the start of the last walk."""
+        self.sources = gc_roots.sources
+        """The roots' sources at the start of the last walk."""
         self._used_table = TABLES[0]
         self._cache: MarkCache | None = None
         self._next_cache: MarkCache | None = None
@@ -176,8 +179,8 @@ class Walks:
     def begin(self, since_ms: int, memory_bytes: int, may_resume: bool) -> LiveTable:
         """Return the table to fill. A resumed walk keeps its `progress.since_ms`."""
         saved, self.interrupted = self.interrupted, None
-        self.is_resumed = may_resume and saved is not None and self.basis == self._gc_roots.basis
-        self.basis, self._save_at = self._gc_roots.basis, time.monotonic() + SAVE_S
+        self.is_resumed = may_resume and saved is not None and self.sources == self._gc_roots.sources
+        self.sources, self._save_at = self._gc_roots.sources, time.monotonic() + SAVE_S
         if saved and self.is_resumed:
             try:
                 self.progress, saved.since_ms = saved, min(since_ms, saved.since_ms)
@@ -225,7 +228,7 @@ class Walks:
     @property
     def is_steady(self) -> bool:
         """Whether the catalog and the ledger have been whole, and the same files, since the last walk began."""
-        return bool(self.progress.begin and self._gc_roots.position) and self.basis == self._gc_roots.basis
+        return bool(self.progress.begin and self._gc_roots.position) and self.sources == self._gc_roots.sources
 
     @property
     def is_saved(self) -> bool:
@@ -241,3 +244,58 @@ class Walks:
         """Keep a restart from resuming the last walk."""
         self.progress.flushed = None
         self._local.run(_remove_progress, self._path)
+
+
+# --- checks --------------------------------------------------------------------------------------------
+# Looks for damage to the metadata that may have hidden a root from the last walk. Removals wait for this.
+
+class WalkChecks:
+    """Each check reads a whole file, and so runs only until it has passed once since the last walk."""
+
+    def __init__(self, walks: Walks, gc_roots: GcRoots, read_indexes: Callable[[], None]) -> None:
+        self._walks, self._gc_roots, self._read_indexes = walks, gc_roots, read_indexes
+        self._passed: dict[Callable[[], None], int] = {}
+        """For each check, the last walk after which it has passed."""
+        self._verify_s = 0.0
+        self._checking = green.Semaphore()
+
+    def walked_all_pins(self) -> bool:
+        """Return whether the walk visited every pin. A damaged catalog hides some, and is rebuilt by this check."""
+        self._once_per_walk(self._gc_roots.replicated_catalog.check)
+        return self._walks.sources.catalog == self._gc_roots.sources.catalog
+
+    def walked_all_rows(self) -> bool:
+        """Return whether the walk visited every ledger row. A damaged or replaced ledger hides some."""
+        try:
+            self._once_per_walk(self._gc_roots.check_complete)
+        except errors.Unready:
+            return False
+        return self._walks.sources == self._gc_roots.sources
+
+    def verify(self) -> None:
+        """Run all checks. Damage starts a rebuild, which changes `LiveSet.version`. Raises P2pfsError."""
+        begin = time.monotonic()
+        self._once_per_walk(self._gc_roots.replicated_catalog.check)
+        self._once_per_walk(self._gc_roots.check_complete)
+        if not self.verify_indexes():
+            raise errors.Unready("a damaged index is being rebuilt")
+        self._verify_s = max(self._verify_s, time.monotonic() - begin)
+
+    def verify_indexes(self) -> bool:
+        """Read the indexes that were restored at the start, once. Returns False if one was damaged, and is gone."""
+        try:
+            self._once_per_walk(self._read_indexes)
+        except (LiveIndexLost, StripeIndexLost):
+            return False
+        return True
+
+    def take_verify_s(self) -> float:
+        """Return the longest time that `verify` has taken since the last call."""
+        verify_s, self._verify_s = self._verify_s, 0.0
+        return verify_s
+
+    def _once_per_walk(self, check: Callable[[], None]) -> None:
+        with self._checking:
+            if self._passed.get(check) != (walks := self._walks.completed):
+                check()
+                self._passed[check] = walks

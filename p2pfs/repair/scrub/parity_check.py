@@ -5,9 +5,10 @@ from __future__ import annotations
 import contextlib
 import logging
 import random
+import time
 from collections.abc import Callable
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.stripes.rebuild import Blocks, gather, rebuild
 from p2pfs.disks.index.stripe_index import IndexedStripe, StripeIndexLost
@@ -34,16 +35,19 @@ class ParityCheck(Worker):
         self._stripes = stripes
         self._period_s = period_s
         self._wrong: set[Stripe] = set()
-        self._add_loop("worker", self._step, delay_s=self._interval_s())
+        self._checked_at = time.monotonic()
+        self.period_changed = green.Signal()
+        self._add_loop("worker", self._step, wakes_on=[self.period_changed])
 
-    def _interval_s(self) -> float:
-        return max(MIN_INTERVAL_S, self._period_s() / SAMPLES_PER_PERIOD)
-
-    def _step(self) -> float:
+    def _step(self) -> green.Pause:
+        interval_s = max(MIN_INTERVAL_S, self._period_s() / SAMPLES_PER_PERIOD)
+        if (left_s := self._checked_at + interval_s - time.monotonic()) > 0:
+            return green.Idle(max_s=left_s)
         if not self._stripes.here.disks.sleep.allows_routine():
             return LOOK_S
         self.check_sample(1)
-        return self._interval_s()
+        self._checked_at = time.monotonic()
+        return 0.0
 
     def check_sample(self, count: int = SAMPLES_PER_RUN) -> None:
         """Check some live stripes. Those with an unreadable leaf are left to the audit."""

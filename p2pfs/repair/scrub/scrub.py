@@ -2,7 +2,7 @@
 
 One worker does both. It verifies the shard that `repair.scrub.scrub_schedule` says is due, with one native job
 per file or part of a pack, and interrupts that when a full run is requested. The store quarantines a corrupt replica,
-and `LocalStore.on_corrupt` triggers its repair.
+and `LocalStore` triggers its repair.
 """
 
 from __future__ import annotations
@@ -12,13 +12,11 @@ import logging
 import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Any
 
 from p2pfs import errors, green, metrics
 from p2pfs.base.rate_limit import RateLimit
 from p2pfs.config import Config
 from p2pfs.disks.age_clock import since_boot_s
-from p2pfs.disks.blocks import scrub_state
 from p2pfs.disks.buffers import BufferPool
 from p2pfs.disks.layout import SHARD_FOLDERS
 from p2pfs.disks.local_store import LocalStore
@@ -27,6 +25,7 @@ from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.placement import SHARDS
 from p2pfs.protocol import wire
 from p2pfs.repair.scrub import scrub_schedule
+from p2pfs.repair.verbs import Scrubbed, ScrubState, ScrubStep
 from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
@@ -59,22 +58,17 @@ class ScrubRun:
         self._started = time.monotonic()
         self._seconds: float | None = None
 
-    def progress(self) -> dict[str, Any]:
+    def progress(self) -> ScrubStep:
         """Return the number of finished and total shards, and the counts so far."""
-        return {
-            "done": self.done, "total": SHARDS, "blocks": self.blocks, "bytes": self.bytes,
-            "bad_blocks": self.bad_blocks,
-        }
+        return ScrubStep(self.done, SHARDS, self.blocks, self.bytes, self.bad_blocks)
 
-    def result(self) -> dict[str, Any]:
+    def result(self) -> Scrubbed:
         """Return the results so far, with `is_done` if they are final. Raises the error of a run that failed."""
         if self.error is not None and self.finished.is_set():
             raise self.error
         seconds = time.monotonic() - self._started if self._seconds is None else self._seconds
-        return {
-            "blocks": self.blocks, "bytes": self.bytes, "bad_blocks": self.bad_blocks,
-            "healed_blocks": self.healed_blocks, "seconds": round(seconds, 3), "is_done": self.finished.is_set(),
-        }
+        is_done = self.finished.is_set()
+        return Scrubbed(self.blocks, self.bytes, self.bad_blocks, self.healed_blocks, round(seconds, 3), is_done)
 
     def record_failure(self, error: errors.P2pfsError) -> None:
         """Record that a shard could not be verified."""
@@ -105,7 +99,7 @@ class Scrub(Worker):
         self._sleep = sleep or DiskSleep()
         self._data_dir = data_dir
         self._config = config
-        state = scrub_state.load(data_dir)
+        state = scrub_schedule.load(data_dir)
         if state.problem:
             log.warning("%s; blocks count as not verified since the data directory was made", state.problem)
         verified_at = scrub_schedule.from_unix(state.verified_at, state.saved_at, time.time(), since_boot_s())
@@ -138,16 +132,14 @@ class Scrub(Worker):
             self._wake.set()
         return self._run
 
-    def state(self) -> dict[str, Any]:
+    def state(self) -> ScrubState:
         """Return the age of the oldest verification and the counts since startup, for STATUS."""
         oldest_s = self.oldest_s()
-        return {
-            "oldest_s": None if oldest_s is None else round(oldest_s, 1),
-            "period_s": self._config().storage.scrub_period,
-            "blocks": self._blocks, "bytes": self._bytes, "bad_blocks": self._bad_blocks,
-            "is_running": self._run is not None,
-            "done": self._run.done if self._run else None, "total": SHARDS if self._run else None,
-        }
+        return ScrubState(
+            None if oldest_s is None else round(oldest_s, 1), self._config().storage.scrub_period, self._blocks,
+            self._bytes, self._bad_blocks, is_running=self._run is not None,
+            done=self._run.done if self._run else None, total=SHARDS if self._run else None,
+        )
 
     def oldest_s(self) -> float | None:
         """Return the age of the oldest verification, or None if it is unknown."""
@@ -311,7 +303,7 @@ class Scrub(Worker):
         while missing:
             present = self._local.have(missing)
             missing = [block for block, is_present in zip(missing, present, strict=True) if not is_present]
-            if self._local.on_corrupt is None or time.monotonic() >= deadline:
+            if time.monotonic() >= deadline:
                 break
             green.sleep(HEAL_POLL_S)
         return len(corrupt) - len(missing)
@@ -329,7 +321,7 @@ class Scrub(Worker):
         verified_at = scrub_schedule.to_unix(self._schedule.start_times, wall, now)
         self._saved_at, self._is_unsaved = now, False
         try:
-            self._local.run(scrub_state.save, self._data_dir, verified_at, int(wall))
+            self._local.run(scrub_schedule.save, self._data_dir, verified_at, int(wall))
             self._save_failed = False
         except errors.P2pfsError as error:
             # Losing the state only causes repeated work, so a full disk does not stop the worker.

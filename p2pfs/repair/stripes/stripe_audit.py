@@ -17,31 +17,31 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import NamedTuple
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.base.rate_limit import pause_after
 from p2pfs.cluster.own_disks import has_all_members, is_short_of_space, layout_of, present_disks
 from p2pfs.config import Config
 from p2pfs.content.block_leases import interval_s
-from p2pfs.content.stripes.audit_results import Result
 from p2pfs.content.stripes.components import StripeStore
-from p2pfs.content.stripes.rules.counts import StripeCounts, total_counts
+from p2pfs.content.stripes.rules.decisions import total_counts
 from p2pfs.content.stripes.rules.placement import Topology
 from p2pfs.content.stripes.rules.survival import survival_of
-from p2pfs.disks.index.baseline import Checked
+from p2pfs.disks.index.audit_baseline import Checked
 from p2pfs.disks.index.live_block import LiveBlock
 from p2pfs.disks.index.live_index import LiveIndexLost
 from p2pfs.disks.index.stripe_index import IndexedStripe, StripeIndexLost, stripe_id
 from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.placement import SHARDS
+from p2pfs.formats.stripes.status_records import StripeCounts
 from p2pfs.formats.stripes.stripe import Stripe
 from p2pfs.repair.audit.audit_schedule import BASELINE_S, PAUSE_FACTOR, RECHECK_S
-from p2pfs.repair.audit.backlog import Backlog
+from p2pfs.repair.audit.pending_changes import Backlog
 from p2pfs.repair.horizon import Horizon
 from p2pfs.repair.mark.live_set import LiveSet
 from p2pfs.repair.remover import Remover
 from p2pfs.repair.repair_pace import RepairPace
 from p2pfs.repair.resync_queue import Amount
-from p2pfs.repair.stripes.stripe_check import StripeCheck, absent_leaves
+from p2pfs.repair.stripes.stripe_check import Result, StripeCheck, absent_leaves
 from p2pfs.repair.stripes.stripe_mover import LocalView, StripeMover
 from p2pfs.repair.stripes.stripe_repair import StripeRepair
 from p2pfs.worker import Worker
@@ -104,9 +104,10 @@ class StripeAudit(Worker):
         self._surplus_since = math.inf
         """Since when surplus copies have waited for the horizon to advance."""
         self._checked_horizon = horizon.cutoff_at
-        self._add_loop("worker", self._step)
+        changes = self._here.local.changes, self._cluster.changes
+        self._add_loop("worker", self._step, wakes_on=[*changes, backlog.changes])
         self._add_loop("verify", self._verify_index, delay_s=VERIFY_S)
-        self._add_loop("free-space", self._free_space)
+        self._add_loop("free-space", self._free_space, wakes_on=changes)
 
     def recheck_soon(self) -> None:
         """End the backoff of the shards that are not stable."""
@@ -223,7 +224,7 @@ class StripeAudit(Worker):
 
     # --- the worker ----------------------------------------------------------------------------------
 
-    def _step(self) -> float:
+    def _step(self) -> green.Pause:
         loader = self._stripes.loader
         loader.check()
         if loader.stale:
@@ -240,21 +241,29 @@ class StripeAudit(Worker):
                 self._has_checked = True
                 self._recheck()
                 self._save_if_due()
-        return STEP_S
+        has_rechecks = loader.unreadable or not all(it.is_stable for it in self._results.values())
+        if has_rechecks or self._depends_on_peers or not self.is_current:
+            return STEP_S
+        return green.Idle(STEP_S, min(green.IDLE_S, max(0.0, self._save_at - time.monotonic())))
 
-    def _free_space(self) -> float:
+    @property
+    def _depends_on_peers(self) -> bool:
+        """Whether to poll, because no signal announces what the members gossip about their disks."""
+        return self._stripes.loader.has_seen_parity and self._cluster.size > 1
+
+    def _free_space(self) -> green.Pause:
         """Advance the horizon for surplus copies: at once while space is short, and otherwise for many together."""
         now, patience_s = time.monotonic(), interval_s(self._config().storage.gc_grace)
-        if is_short_of_space(self._cluster, self._here.disks) and self._stripes.loader.has_seen_parity:
+        if is_short := self._stripes.loader.has_seen_parity and is_short_of_space(self._cluster, self._here.disks):
             patience_s = 0.0
             self._backlog.schedule.space_is_short(now)
-            self._backlog.wake.set()
+            self._backlog.changes.notify()
         is_waiting = any(it.waits_for_stores for it in self._results.values())
         self._surplus_since = min(self._surplus_since, now) if is_waiting else math.inf
         if now >= self._surplus_since + patience_s:
             self._surplus_since = math.inf
             self._horizon.request()
-        return FREE_SPACE_S
+        return FREE_SPACE_S if is_short or is_waiting or self._depends_on_peers else green.Idle(FREE_SPACE_S)
 
     def _verify_index(self) -> float:
         """Verify a restored index once repair and reads depend on it."""

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
+from dataclasses import dataclass, field
+from typing import Any
 
-from p2pfs.cluster.own_disks import present_disks
-from p2pfs.content.stripes.audit_results import Result
+from p2pfs.cluster.own_disks import PresentDisks, present_disks
 from p2pfs.content.stripes.block_exchange import Located, StripeExchange
-from p2pfs.content.stripes.rules.counts import count_stripe
-from p2pfs.content.stripes.rules.decisions import Assessment, assess
+from p2pfs.content.stripes.rules.decisions import Assessment, assess, count_stripe, total_counts
 from p2pfs.content.stripes.rules.placement import Host, Topology
-from p2pfs.content.stripes.rules.survival import Locations
+from p2pfs.content.stripes.rules.survival import Location, Locations, survival_of, weakest
 from p2pfs.disks.index.live_block import LiveBlock
 from p2pfs.formats.ipld.multihash import shard_of
+from p2pfs.formats.stripes.status_records import StripeCounts, Survival
 from p2pfs.formats.stripes.stripe import Stripe
-from p2pfs.repair.audit.backlog import Backlog
+from p2pfs.repair.audit.pending_changes import Backlog
 from p2pfs.repair.stripes.stripe_mover import LocalView, StripeMover
-from p2pfs.repair.stripes.stripe_repair import StripeRepair, plan_repair
+from p2pfs.repair.stripes.stripe_repair import Absences, StripeRepair, plan_repair
 
 
 class StripeCheck:
@@ -39,20 +40,21 @@ class StripeCheck:
         coordinated = {view.stripe for view in live if topology.coordinator(view.stripe.shard) == me}
         misplaced = {view.stripe for view in live if _is_misplaced(view, topology.hosts[me])}
         located = self._locate(topology, {view.stripe: view.members for view in views}, coordinated, misplaced)
-        dead = {member.id for member in self._cluster.dead_members()}
+        away = self._cluster.away
         # A stripe counts as lost only if every member has answered. A silent one may have the missing blocks.
         is_certain = not located.unresponsive and all(host.is_reachable for host in topology.hosts.values())
-        half_full = self._exchange.half_full()
+        half_full, absences = self._exchange.half_full(), Absences.of(self._cluster)
         assessments = {
             stripe: assess(topology, stripe, located.of(stripe), half_full) for stripe in coordinated | misplaced
         }
         for stripe in coordinated:
             result, assessment, locations = results[stripe], assessments[stripe], located.of(stripe)
-            result.counts = count_stripe(stripe, assessment, is_certain)
+            result.counts = count_stripe(stripe, _excused(topology, stripe, assessment, locations, away), is_certain)
+            result.has_stand_ins = any(locations[it] and assessment.members[it] in away for it in assessment.absent)
             if result.counts.lost:
                 result.lost, result.lost_with = absent_leaves(stripe, locations), present
             if assessment.absent:
-                plan = plan_repair(topology, stripe, locations, dead, located.unresponsive, half_full)
+                plan = plan_repair(topology, stripe, locations, absences, located.unresponsive, half_full)
                 if plan.transfers:
                     self._repair.add(stripe, assessment.survival.disks)
             result.is_stable = _is_stable(topology, assessment, have_all_answered=not located.unresponsive)
@@ -110,12 +112,25 @@ class StripeCheck:
                 result.temporary_bytes += sum(waiting_sizes)
                 result.waits_for_stores |= bool(waiting_sizes)
             result.is_missing_here |= is_missing
-            result.is_stable &= not waiting_sizes and (assessment.lacks_space or not is_missing)
+            awaits_return = not is_in_place and self._cluster.away.issuperset(members[it] for it in assessment.absent)
+            result.is_stable &= (awaits_return or not waiting_sizes) and (assessment.lacks_space or not is_missing)
         if view.local and (not view.is_arranged or members != view.members):
             waiting_sizes, is_final = self._mover.arrange(topology, view, members, locations, is_in_place)
             result.temporary_bytes += sum(waiting_sizes)
             result.waits_for_stores |= (bool(waiting_sizes) or not is_final) and is_in_place
             result.is_stable &= is_final and not waiting_sizes
+
+
+def _excused(
+    topology: Topology, stripe: Stripe, assessment: Assessment, locations: Locations, away: Set[str]
+) -> Assessment:
+    """Count a readable stripe as in place if it lacks only the blocks of members that are away."""
+    members, absent = assessment.members, assessment.absent
+    if not absent or assessment.survival.disks < 0 or not away >= {members[it] for it in absent}:
+        return assessment
+    presumed = [{Location(members[it], str(it))} if it in absent else copies for it, copies in enumerate(locations)]
+    survival = weakest([survival_of(topology, stripe.policy, presumed), assessment.planned])
+    return assessment._replace(survival=survival, absent=[])
 
 
 def _is_misplaced(view: LocalView, me: Host) -> bool:
@@ -142,3 +157,75 @@ def absent_leaves(stripe: Stripe, locations: Locations) -> list[LiveBlock]:
         return [LiveBlock(stripe.cut, 1, stripe.leaf_sizes[0], False)]
     leaves = zip(stripe.leaves, stripe.leaf_sizes, locations, strict=False)
     return [LiveBlock(leaf, 1, size, False) for leaf, size, copies in leaves if not copies]
+
+
+# --- results -------------------------------------------------------------------------------------------
+# What the audit of stripes has found, for one stripe or as the sum for a shard.
+
+MAX_LOST = 12
+"""Lost leaves remembered per shard, to find the affected pins. All lost stripes are counted."""
+MAX_OPEN = 32
+_NONE = StripeCounts()
+
+
+@dataclass(slots=True)
+class Result:
+    """The state of some stripes of one shard."""
+
+    shard: int
+    counts: StripeCounts = _NONE
+    lost: list[LiveBlock] = field(default_factory=list)
+    surplus_blocks: int = 0
+    surplus_bytes: int = 0
+    temporary_bytes: int = 0
+    waits_for_stores: bool = False
+    is_missing_here: bool = False
+    has_stand_ins: bool = False
+    """Whether a block waits elsewhere for a member that is away. Its return must find the stripe open."""
+    is_stable: bool = True
+    """Whether it stays as it is until a member or a disk changes."""
+    has_moved: bool = False
+    """Whether the check may have moved or removed local blocks."""
+    lost_with: PresentDisks | None = None
+    """If stripes are lost, the disks that were there when they were counted."""
+    sound: StripeCounts = _NONE
+    """In a sum, the counts of the stripes that are in order."""
+    open: tuple[bytes, ...] | None = ()
+    """The ids of the others, or None if they are more than MAX_OPEN."""
+
+    @property
+    def is_in_order(self) -> bool:
+        """Whether there is nothing to do or to report."""
+        counts = self.counts
+        is_short = counts.degraded or counts.at_risk or counts.unreachable or counts.lost or counts.left_bytes
+        is_misplaced = self.is_missing_here or self.has_stand_ins or self.surplus_blocks
+        return self.is_stable and not is_misplaced and not is_short
+
+    def add(self, id: bytes, one: Result) -> None:
+        """Add the result of one stripe."""
+        self.has_moved |= one.has_moved
+        if one.counts is not _NONE:
+            self.counts = total_counts([self.counts, one.counts])
+        if one.is_in_order:
+            self.sound = self.counts if self.open == () else total_counts([self.sound, one.counts])
+            return
+        self.open = None if self.open is None or len(self.open) >= MAX_OPEN else (*self.open, id)
+        if one.lost and len(self.lost) < MAX_LOST:
+            self.lost, self.lost_with = self.lost + one.lost, self.lost_with or one.lost_with
+        self.surplus_blocks += one.surplus_blocks
+        self.surplus_bytes += one.surplus_bytes
+        self.temporary_bytes += one.temporary_bytes
+        self.waits_for_stores |= one.waits_for_stores
+        self.is_missing_here |= one.is_missing_here
+        self.has_stand_ins |= one.has_stand_ins
+        self.is_stable &= one.is_stable
+
+    def encode(self) -> list[Any]:
+        """Return the form in which the stripes that are in order are saved."""
+        return [*self.sound[:3], *(self.sound.survival or ())]
+
+    @classmethod
+    def decode(cls, shard: int, row: list[Any]) -> Result:
+        """The reverse of `encode`."""
+        counts = StripeCounts(row[0], row[1], row[2], survival=Survival(*row[3:]) if row[3:] else None)
+        return cls(shard, counts, sound=counts)

@@ -1,6 +1,6 @@
 """Moves this node's own blocks of a stripe: hands over those that belong elsewhere, and spreads the rest.
 
-It only proposes removals, and may work from an outdated view. `repair/removal.py` decides.
+It only proposes removals, and may work from an outdated view. `repair/removal_rule.py` decides.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.formats.stripes.stripe import Stripe
 from p2pfs.repair.horizon import Horizon
 from p2pfs.repair.mark.live_set import LiveSet
-from p2pfs.repair.removal import Hold
+from p2pfs.repair.removal_rule import Hold
 from p2pfs.repair.remover import Remover
 
 
@@ -101,7 +101,7 @@ class StripeMover:
             dict.fromkeys(blocks, 0) | self._live_set.coded_replicas(blocks),
         ))
         placed = {stripe: place(topology, stripe) for stripe, is_live in indexed if is_live or not view.is_live}
-        if not topology.is_regular:  # the other stripes of these blocks may have substitutes too
+        if not topology.has_room_on_all_disks:  # the other stripes of these blocks may have substitutes too
             sharing = {stripe for stripe, is_live in indexed if is_live} - {view.stripe}
             located = self._exchange.locate(topology, sharing)
             placed |= {stripe: assess(topology, stripe, located.of(stripe)).members for stripe in sharing}

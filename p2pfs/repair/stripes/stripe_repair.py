@@ -9,8 +9,11 @@ from __future__ import annotations
 import functools
 import logging
 from collections.abc import Callable, Container, Set
+from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
+from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.cluster.own_disks import members_on_reserve
 from p2pfs.content.stripes.block_exchange import StripeExchange
 from p2pfs.content.stripes.rebuild import Blocks, gather, read_block, rebuild
 from p2pfs.content.stripes.rules.decisions import Assessment, assess
@@ -31,11 +34,25 @@ MAX_BLOCKS = 160
 """Wide stripes get fewer workers, so that at most this many blocks are in memory."""
 MAX_QUEUED = 20_000
 """The least urgent stripes beyond this are left to the next check of their shard."""
-IDLE_S = 5.0
+
+
+class Absences(NamedTuple):
+    """What the absence of members means for repair. Each field has ids."""
+
+    dead: Set[str] = frozenset()
+    away: Set[str] = frozenset()
+    """Those of them that are expected back."""
+    on_reserve: Set[str] = frozenset()
+    """See `members_on_reserve`."""
+
+    @classmethod
+    def of(cls, cluster: Cluster) -> Absences:
+        """Return the present ones."""
+        return cls({it.id for it in cluster.dead_members()}, cluster.away, members_on_reserve(cluster) or set())
 
 
 def plan_repair(
-    topology: Topology, stripe: Stripe, locations: Locations, dead: Set[str], unresponsive: Set[str],
+    topology: Topology, stripe: Stripe, locations: Locations, absences: Absences, unresponsive: Set[str],
     half_full: Container[str] = (),
 ) -> Assessment:
     """Return where the blocks are to go, and which of them now, so that one read serves several failed members.
@@ -46,9 +63,10 @@ def plan_repair(
 
     Nothing is read for a member that did not respond: it may have its block, and could not take it.
     """
-    if unresponsive:
-        hosts = {id: it._replace(is_reachable=False) if id in unresponsive else it for id, it in topology.hosts.items()}
-        topology = topology._replace(hosts=hosts)
+    dead = absences.dead
+    if unresponsive or absences.on_reserve:
+        hosts = {id: it._replace(is_full=it.is_full or id in absences.on_reserve) for id, it in topology.hosts.items()}
+        topology = topology._replace(hosts=hosts).without(unresponsive)
     now = assess(topology, stripe, locations, half_full)
     if not now.transfers or dead.isdisjoint(now.members):
         return now
@@ -56,6 +74,8 @@ def plan_repair(
     later = assess(topology._replace(placement=_placement(remaining)), stripe, locations, half_full)
     if not all(locations[position] for position in now.transfers):
         return later
+    if dead <= absences.away:
+        return now
     return now._replace(transfers=[it for it in now.transfers if now.members[it] == later.members[it]])
 
 
@@ -76,9 +96,9 @@ class StripeRepair(Worker):
         self._queues: list[dict[Stripe, None]] = [{} for _ in range(MAX_PARITY + 1)]
         """By the number of further losses that the stripes survive."""
         self._running: set[Stripe] = set()
-        self._work = green.Event()
+        self._queued = green.Signal()
         for number in range(WORKERS):
-            self._add_loop(f"worker-{number}", self._step)
+            self._add_loop(f"worker-{number}", self._step, wakes_on=[self._queued])
 
     def add(self, stripe: Stripe, losses_survived: int) -> None:
         """Queue a stripe, or change its urgency."""
@@ -90,13 +110,10 @@ class StripeRepair(Worker):
         target[stripe] = None
         if sum(map(len, self._queues)) > MAX_QUEUED:
             next(filter(None, reversed(self._queues))).popitem()
-        self._work.set()
+        self._queued.notify()
 
-    def _step(self) -> float:
-        if not self._repair_next():
-            self._work.clear()
-            self._work.wait(IDLE_S)
-        return 0.0
+    def _step(self) -> green.Pause:
+        return 0.0 if self._repair_next() else green.Idle()
 
     def _repair_next(self) -> bool:
         if (queue := next(filter(None, self._queues), None)) is None:
@@ -126,8 +143,9 @@ class StripeRepair(Worker):
         """Put every block that can be had on its member. All lost blocks come from one read. Raises P2pfsError."""
         exchange, topology = self._exchange, self._exchange.topology()
         cluster, located = exchange.cluster, exchange.locate(topology, [stripe])
-        dead = {member.id for member in cluster.dead_members()}
-        assessment = plan_repair(topology, stripe, located.of(stripe), dead, located.unresponsive, exchange.half_full())
+        assessment = plan_repair(
+            topology, stripe, located.of(stripe), Absences.of(cluster), located.unresponsive, exchange.half_full()
+        )
         holders = [
             sorted({copy.member for copy in copies}, key=lambda id: (cluster.is_avoided(id), id != cluster.id))
             for copies in located.of(stripe)

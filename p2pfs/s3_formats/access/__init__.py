@@ -1,1 +1,1 @@
-"""Parses and evaluates ACLs and bucket policies. `gateway/s3/auth/` applies them to requests."""
+"""Parses and evaluates ACLs and bucket policies. `gateway/s3/authorization.py` applies them to requests."""

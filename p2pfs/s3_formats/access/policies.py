@@ -1,4 +1,4 @@
-"""Bucket and session policies, evaluated as IAM defines them. `identities.py` says who the callers are.
+"""Bucket and session policies, evaluated as IAM defines them.
 
 `validate` refuses a new policy that would not be enforced as written. A stored one may come from another version, so
 evaluation accepts anything: what it cannot evaluate counts as a match in a Deny, and as a mismatch in an Allow.
@@ -16,8 +16,8 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from p2pfs.access.sessions import MAX_POLICY_BYTES
-from p2pfs.s3_formats.access import identities
+from p2pfs.access.temporary_credentials import MAX_POLICY_BYTES
+from p2pfs.s3_formats.access import policy_conditions
 from p2pfs.s3_formats.access.acls import OWNER_ID
 from p2pfs.s3_formats.access.policy_conditions import (
     Condition,
@@ -124,7 +124,7 @@ class Statement(NamedTuple):
         would demand a permission to assume the role, whereas any key here could otherwise escape with AssumeRole.
         """
         applies = self._matches(resource, context)
-        if applies != self.is_allow or not isinstance(parent := context(identities.PARENT), str):
+        if applies != self.is_allow or not isinstance(parent := context(policy_conditions.PARENT), str):
             return applies
         for_parent, for_others = (self._matches(resource, _as_user(it, context)) for it in (parent, _NOBODY))
         return applies if for_parent == for_others else for_parent
@@ -225,7 +225,7 @@ class Statement(NamedTuple):
 
 
 def _as_user(access_key: str, context: Context) -> Context:
-    values = identities.user_values(access_key)
+    values = policy_conditions.user_values(access_key)
     return lambda key: values.get(key) or context(key)
 
 

@@ -1,4 +1,4 @@
-"""Conditions, variables and wildcards of IAM's policy language.
+"""Conditions, variables and wildcards of IAM's policy language, and what it calls a caller.
 
 Every test has three results: True, False, and None where it cannot be evaluated.
 
@@ -16,8 +16,8 @@ from decimal import Decimal
 from ipaddress import ip_address, ip_network
 from typing import Any, NamedTuple
 
+from p2pfs.access.principal import Principal
 from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY
-from p2pfs.s3_formats.access.identities import ACCOUNT_ARN
 
 Value = str | list[str] | frozenset[str | None] | None
 """A list holds the values of a multivalued key. A set holds alternatives: a condition must agree on all of them."""
@@ -313,3 +313,46 @@ def _is_narrow(text: str) -> bool:
     if network.version == 4:
         return network.prefixlen >= 8
     return network.prefixlen >= 32 or (network.prefixlen >= 7 and network.network_address.packed[0] in (0xFC, 0xFD))
+
+
+# --- who the callers are --------------------------------------------------------------------------------
+# An access key is a user, and its sessions have assumed the role of the same name.
+# Source: "Principal key values" and "aws:PrincipalArn" in AWS's IAM User Guide.
+
+ACCOUNT = "p2pfs"
+ACCOUNT_ARN = f"arn:aws:iam::{ACCOUNT}:"
+"""There is one account. Any account ID in a policy stands for it."""
+PARENT = "p2pfs:parent"
+"""The context key of a session's access key. No policy can name it."""
+
+
+def user_id(principal: Principal) -> str:
+    """Return `aws:userid`, which is also the UserId of GetCallerIdentity."""
+    key = principal.access_key
+    return f"{key}:{principal.session_name}" if principal.session_name else key or "anonymous"
+
+
+def caller_arn(principal: Principal) -> str:
+    """Return the ARN that STS reports. For a session, that is not `aws:PrincipalArn`."""
+    if not principal.session_name:
+        return f"{ACCOUNT_ARN}user/{principal.access_key}"
+    return f"arn:aws:sts::{ACCOUNT}:assumed-role/{principal.access_key}/{principal.user or principal.id}"
+
+
+def user_values(access_key: str) -> dict[str, str]:
+    """Return the condition keys that name a user."""
+    return {"aws:username": access_key, "aws:userid": access_key, "aws:principalarn": f"{ACCOUNT_ARN}user/{access_key}"}
+
+
+def identity_values(principal: Principal) -> dict[str, str]:
+    """Return the condition keys that describe a caller."""
+    key = principal.access_key
+    if not key:
+        return {"aws:principaltype": "Anonymous", "aws:userid": user_id(principal)}
+    no_service = {"aws:principalisawsservice": "false", "aws:viaawsservice": "false"}
+    if not principal.session_name:
+        return {"aws:principaltype": "User", **user_values(key), **no_service}
+    return no_service | {
+        "aws:principaltype": "AssumedRole", "aws:userid": user_id(principal),
+        "aws:principalarn": f"{ACCOUNT_ARN}role/{key}", PARENT: key,
+    }

@@ -19,6 +19,7 @@ from devtools.harness.cluster import Node, wait_until
 from devtools.harness.s3 import S3Client, post_form, send
 from p2pfs import Client, errors
 from p2pfs.access.access_keys import row_keys, use_row_key
+from p2pfs.access.verbs import KEYSECRET, NOTE_KEY_USE, ByKey, SecretRequest
 from p2pfs.cli.commands import s3_keys
 from p2pfs.cli.output import Output
 from p2pfs.gateway.common.node_client import NodeClient
@@ -210,12 +211,6 @@ def test_a_policy_lets_a_backup_key_replace_its_locks(node: Node, admin: Any, bu
         assert code(s3.delete_object, Bucket=bucket, Key=key) == expected
 
 
-def test_an_older_gateway_does_not_get_a_restricted_key(node: Node) -> None:
-    access_key, _ = new_key(node, bucket="bucket", prefix="app")
-    with NodeClient(str(node.control)) as gateway, pytest.raises(errors.NotFound):
-        gateway.transport.call("SIGNER", json.dumps({"access_key": access_key}).encode())
-
-
 def test_import_last_use_and_backup(node: Node, bucket: str, tmp_path: Path) -> None:
     def listed() -> Any:
         with Client(node.control) as client:
@@ -235,8 +230,8 @@ def test_import_last_use_and_backup(node: Node, bucket: str, tmp_path: Path) -> 
     wait_until(lambda: listed()["last_used"], 30, "the use is recorded")
     before, recorded = listed(), use_rows()
     with NodeClient(str(node.control)) as gateway:
-        gateway.access.record_key_use("kept")
-        assert use_rows() == recorded and not gateway.access.signer("kept")["is_use_due"]
+        gateway.transport.call(NOTE_KEY_USE, ByKey("kept"))
+        assert use_rows() == recorded and not gateway.transport.call(KEYSECRET, SecretRequest("kept")).is_use_due
 
     node.cli("s3", "export", "--metadata-only", str(tmp_path / "backup"))
     with NodeClient(str(node.control)) as gateway:  # the rows are lost, and the key is not revoked

@@ -21,7 +21,8 @@ from devtools.harness.s3 import ACCESS, SECRET, make_key, post_form, send
 from devtools.harness.sessions import Caller, lakekeeper_policy, polaris_policy, policy, statement
 from devtools.harness.webhook import Receiver, receiving, rules_document
 from p2pfs import Client
-from p2pfs.access import sessions
+from p2pfs.access import temporary_credentials
+from p2pfs.access.verbs import KEYSECRET, SecretRequest
 from p2pfs.gateway.common.node_client import NodeClient
 from tests.cluster.buckets import read
 from tests.cluster.s3_tools.client_packages import install
@@ -100,7 +101,8 @@ def test_a_session_is_valid_on_another_node_and_makes_no_credentials(site: Site)
     ("Policy", "", "MalformedPolicyDocument"),
     ("Policy", policy(), "MalformedPolicyDocument"),
     ("Policy", policy(statement("Deny", "GetObjekt\ud800")), "MalformedPolicyDocument"),
-    ("Policy", policy(statement("Allow", "*")).ljust(sessions.MAX_POLICY_BYTES + 1), "PackedPolicyTooLarge"),
+    ("Policy", policy(statement("Allow", "*")).ljust(temporary_credentials.MAX_POLICY_BYTES + 1),
+     "PackedPolicyTooLarge"),
 ], ids=lambda it: it[:24])
 def test_refused_parameters(site: Site, name: str, value: str, code: str) -> None:
     assert site.key.sts(**{name: value}).outcome[1] == code
@@ -123,7 +125,7 @@ def test_a_signature_covers_the_service_and_the_parameters(site: Site) -> None:
 
 def test_changed_and_expired_tokens(site: Site) -> None:
     session = site.key.assume(Policy=policy(statement("Allow", "ListBucket")))
-    claims, _ = sessions.parse(session.token)
+    claims, _ = temporary_credentials.parse(session.token)
     assert listing(session) == OK
     assert listing(Caller(session.port, session.access, session.secret)) == UNKNOWN
     assert listing(Caller(session.port, session.access, SECRET, session.token)) == (403, "SignatureDoesNotMatch")
@@ -131,10 +133,10 @@ def test_changed_and_expired_tokens(site: Site) -> None:
     for token in (*changed, session.token[:-1], session.token + "=", site.key.assume().token):
         assert listing(Caller(session.port, session.access, session.secret, token)) == INVALID
     with NodeClient(str(site.cluster[0].control)) as node:
-        key = bytes.fromhex(node.access.signer(ACCESS)["session_key"])
+        key = bytes.fromhex(node.transport.call(KEYSECRET, SecretRequest(ACCESS)).session_key)
 
     def signed(key: bytes, **changes: Any) -> Caller:
-        return Caller(session.port, *sessions.issue(key, claims._replace(**changes))[2:])
+        return Caller(session.port, *temporary_credentials.issue(key, claims._replace(**changes))[2:])
 
     assert listing(signed(key)) == OK
     assert listing(signed(SECRET.encode())) == listing(signed(key, audience="console")) == INVALID
@@ -167,13 +169,13 @@ def test_a_session_expires_with_its_parent(site: Site) -> None:
         key = client.new_access_key(expires_s=3)
     session = Caller(site.key.port, key.access_key, key.secret_key).assume()
     assert listing(session) == OK
-    assert sessions.parse(session.token)[0].expires <= time.time() + 3
+    assert temporary_credentials.parse(session.token)[0].expires <= time.time() + 3
     wait_until(lambda: listing(session) == UNKNOWN, 8, "the parent has expired")
 
 
 @pytest.mark.parametrize("version", ["s3", "s3v4"])
 def test_urls_and_forms_with_the_largest_policy(site: Site, version: str) -> None:
-    largest = polaris_policy("lake", "in").ljust(sessions.MAX_POLICY_BYTES)
+    largest = polaris_policy("lake", "in").ljust(temporary_credentials.MAX_POLICY_BYTES)
     session = site.key.assume(Policy=largest, RoleSessionName="n" * 64)
     s3 = boto("s3", session, signature_version=version)
     for key, statuses in (("in/".ljust(1024, "k"), (200, 200, 204)), ("out", (403, 403, 403))):

@@ -98,7 +98,13 @@ class ProxiedPage(Page):
         """Download the selection, and return the files in the archive."""
         self.press("Download", ".selection")
         folder = self.driver.downloads
-        self.wait(lambda: [(it.suffix, it.stat().st_size > 0) for it in folder.glob("*")] == [(".tar", True)], "a tar")
+
+        def finished() -> bool:
+            with contextlib.suppress(FileNotFoundError):  # Firefox renames its files while it starts
+                return [(it.suffix, it.stat().st_size > 0) for it in folder.glob("*")] == [(".tar", True)]
+            return False
+
+        self.wait(finished, "a tar")
         (path,) = folder.iterdir()
         with tarfile.open(path) as archive:
             names = [it.name for it in archive if it.isfile()]

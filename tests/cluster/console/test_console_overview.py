@@ -16,7 +16,7 @@ from devtools.harness.block_copies import block_copies
 from devtools.harness.browser import Browser
 from devtools.harness.s3 import S3Client, send
 from p2pfs.health.capacity_trend import ALL_INODES, DAY_S, SpaceSample
-from p2pfs.health.record_file import CAPACITY
+from p2pfs.health.recorders import CAPACITY
 from tests.cluster import buckets
 from tests.cluster.console.console_page import DIALOG, Page, s3_port
 from tests.cluster.http.api_client import Api

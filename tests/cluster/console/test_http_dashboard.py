@@ -20,7 +20,8 @@ from p2pfs import Client
 from p2pfs.formats.placement import SHARDS
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.web.console_pages import FOLDER, PAGES, console_address
-from p2pfs.repair.audit.shard_states import HEALTHY, UNKNOWN
+from p2pfs.health.console_verbs import CLUSTER_TRAFFIC
+from p2pfs.repair.audit.audit_counts import HEALTHY, UNKNOWN
 from tests.cluster.http.api_client import Api
 from tests.cluster.http.http_client import http_request
 
@@ -118,12 +119,18 @@ def test_events_report_peers_and_traffic(dashboard: Dashboard) -> None:
 
     wait_until(lambda: HEALTHY in shards() and UNKNOWN not in shards(), 60, "both nodes count their shards")
     found = dashboard.first({"status", "peers", "shards", "traffic"})
+    assert set(found["traffic"]) == {"steps", "http", "step_s"}, "the charts take these by name"
     assert len(str(found["shards"])) == SHARDS
     assert {row["name"] for row in found["peers"]} == {"node-a", "node-b"}  # type: ignore[attr-defined]
     assert all(row["free"] > 0 for row in found["peers"])  # type: ignore[attr-defined]
     node = NodeClient(str(dashboard.node.control))
-    hour = wait_until(lambda: [step for step in node.dashboard.traffic() if step.read_bytes], 60, "a step is noted")
-    assert hour[0].requests and hour[0].reads and sum(step.stored_bytes for step in node.dashboard.traffic()) >= 11_000
+    hour = wait_until(
+        lambda: [step for step in node.transport.call(CLUSTER_TRAFFIC, None).samples() if step.read_bytes], 60,
+        "a step is noted"
+    )
+    assert hour[0].requests and hour[0].reads and sum(
+        step.stored_bytes for step in node.transport.call(CLUSTER_TRAFFIC, None).samples()
+    ) >= 11_000
 
 
 def test_placement_names_the_holders(dashboard: Dashboard) -> None:

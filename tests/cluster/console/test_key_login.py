@@ -15,10 +15,11 @@ from devtools.harness.cluster import Cluster, wait_until
 from devtools.harness.raft import await_voters
 from devtools.harness.s3 import ACCESS, SECRET
 from devtools.harness.webhook import rules_document
-from p2pfs.access import sessions
+from p2pfs.access import temporary_credentials
+from p2pfs.access.verbs import KEYSECRET, SecretRequest
 from p2pfs.gateway.api.dispatch import ROUTES
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.files.row_sources import encode_cursor
+from p2pfs.gateway.files.entry_sources import encode_cursor
 from p2pfs.gateway.router import MOUNTS
 from p2pfs.protocol.rights import KEY_ROLES
 from tests.cluster import buckets
@@ -219,9 +220,9 @@ def test_a_restored_version_needs_what_its_upload_would(site: Site) -> None:
 
 
 def test_a_session_is_for_s3_or_for_the_console(site: Site) -> None:
-    secret = bytes.fromhex(site.client.access.signer(ACCESS)["session_key"])
-    console = sessions.verify(secret, Login(site, ACCESS).token)
-    s3 = sessions.issue(secret, console.claims._replace(audience="s3"), "")
+    secret = bytes.fromhex(site.client.transport.call(KEYSECRET, SecretRequest(ACCESS)).session_key)
+    console = temporary_credentials.verify(secret, Login(site, ACCESS).token)
+    s3 = temporary_credentials.issue(secret, console.claims._replace(audience="s3"), "")
     for session in (console, s3):
         response = site.s3(session.access_key, session.secret)("GET", "/", headers={
             "x-amz-security-token": session.token,

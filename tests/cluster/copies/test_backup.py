@@ -24,7 +24,7 @@ from devtools.harness.s3 import ACCESS, SECRET
 from p2pfs import Client, errors
 from p2pfs.client.backup.directory_layout import BackupFolder, block_name
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger import conflict_rows
 from p2pfs.ledger.rows import Row, RowKey, value_of
 from p2pfs.ledger.storage import ledger_dump
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
@@ -220,7 +220,7 @@ def test_a_second_copy_is_imported_and_a_damaged_dump_changes_nothing(
     bucket = Row(RowKey("bucket", "", "zz-second"), 1, '{"at":1}')
     gone, stays, torn = (Row(RowKey("object", "zz-second", key), 2, value) for key in ("gone", "stays", "torn"))
     others = [
-        Row(RowKey("incident", "", "x"), 2, "{}"), Row(ledger_conflicts.conflict_key("h", gone.row_key), 2, value)
+        Row(RowKey("incident", "", "x"), 2, "{}"), Row(conflict_rows.conflict_key("h", gone.row_key), 2, value)
     ]
 
     def checkpoint(*state: Row) -> bytes:

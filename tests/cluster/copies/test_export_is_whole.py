@@ -8,13 +8,13 @@ import pytest
 
 from devtools.harness.cluster import wait_until
 from devtools.harness.mirror import Site
-from p2pfs.backup.ledger_merge import MAX_LOAD_ROWS
 from p2pfs.catalog.pins import Pin
 from p2pfs.client.backup.directory_layout import block_name
 from p2pfs.cluster.hlc import stamp_of
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.ledger.storage import ledger_dump
-from p2pfs.mirror.source_rows import pin_row
+from p2pfs.restore.ledger_merge import MAX_LOAD_ROWS
+from p2pfs.restore.pin_rows import pin_row
 
 pytestmark = pytest.mark.trouble
 SECRET = {"cluster__secret": "1" * 64}

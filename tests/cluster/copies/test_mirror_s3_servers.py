@@ -25,7 +25,7 @@ from devtools.harness.mirror import NAME, Site
 from devtools.harness.s3 import ACCESS, SECRET
 from devtools.harness.s3_source import follow_s3
 from p2pfs import errors
-from p2pfs.mirror.reports import MirrorState
+from p2pfs.mirror.verbs import MirrorState
 from tests.cluster.operations.documented_commands import code_blocks
 
 pytestmark = pytest.mark.slow

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
-from devtools.harness.block_copies import copies_of
+from devtools.harness.block_copies import block_copies, copies_of
 from devtools.harness.cluster import ROOT, Cluster, wait_until
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.redundancy import Redundancy
@@ -133,3 +133,13 @@ def test_other_codes_and_linked_maps(k: int, m: int, lost: list[int], tmp_path: 
     for position in (it for it in lost if it < k):
         done = recover(str(CID(RAW, stripe.blocks[position])), tmp_path)
         assert done.stdout == blocks[position] and done.stderr == b""
+
+
+@pytest.mark.parametrize("damaged", ["headers", "tables"])
+def test_either_the_headers_or_the_tables_of_the_packs_are_enough(stored: Stored, tmp_path: Path, damaged: str) -> None:
+    only_blocks(stored, tmp_path)
+    for copy in block_copies(tmp_path) if damaged == "headers" else ():
+        copy.overwrite(bytes(len(copy.header)), -len(copy.header))
+    for pack in tmp_path.glob("packs/*.pack") if damaged == "tables" else ():
+        pack.write_bytes(pack.read_bytes()[:-20] + b"x" * 12 + pack.read_bytes()[-8:])
+    assert recover(stored.cid, tmp_path).stdout == CONTENT

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
+from devtools.harness.all_verbs import send_raw
 from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Node
 from p2pfs import Client, errors
@@ -98,7 +99,7 @@ def test_plaintext_is_refused(node: Node, client: Client, url: str) -> None:
     cid = client.store(io.BytesIO(b"plain" * 20), name="plain").cid
     for verb, body in (("OBJECT", None), ("OBJECTWITHKEY", bytes(32))):
         with pytest.raises(errors.Refused, match="encrypted"):
-            _ = client._calls.stream(client._deadline(), verb, str(cid), "s3://vault/plain", body=body).end
+            send_raw(client, verb, str(cid), "s3://vault/plain", body=body)
     with pytest.raises(errors.UsageError, match="chunker"):
         client.store(io.BytesIO(b""), name="s3://vault/plain", chunker="fixed-256KiB")
     token = f"Bearer {client.token(role='store', expires_s=600).token}"
@@ -168,9 +169,9 @@ def test_older_clients_get_an_error(client: Client, ref: str, tmp_path: Path) ->
         requests += [("EXPORT", ref)] * ("customer" not in ref)
         for request in requests:
             with pytest.raises(errors.Encrypted):
-                _ = client._calls.stream(client._deadline(), *request, fds=(file.fileno(),) * ("FETCH" in request)).end
+                send_raw(client, *request, fds=(file.fileno(),) * ("FETCH" in request))
     with pytest.raises(errors.Encrypted):
-        client._calls.object(client._deadline(), "STAT", ref)
+        send_raw(client, "STAT", ref)
 
 
 def test_sse_c_and_snapshots_are_refused(client: Client, url: str, tmp_path: Path) -> None:

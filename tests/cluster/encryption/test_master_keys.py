@@ -16,6 +16,7 @@ from devtools.harness.cluster import Node, clean_environment, frozen, wait_until
 from devtools.harness.s3 import ACCESS, make_key
 from p2pfs import Client, errors
 from p2pfs.buckets.master_keys import master_key_file, wrapping
+from p2pfs.buckets.master_keys.verbs import KMS_CURRENT, KeyRequest
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import RowKey, value_of
 from tests.cluster.buckets import boto, change, contents, read, rows, serving
@@ -207,7 +208,7 @@ def test_members_agree_on_the_default_and_repair_each_other(tmp_path: Path) -> N
 
         def wrap(node: Node) -> dict[str, str]:
             with Client(node.control) as client:
-                material = client._ask_kms(client._deadline(), do="current", name="default")["material"]
+                material = client._call(KMS_CURRENT, KeyRequest("default")).material
             return wrapping.wrap(bytes.fromhex(material), object_key)
 
         with ThreadPoolExecutor(4) as pool:

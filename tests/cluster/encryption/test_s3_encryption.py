@@ -18,6 +18,7 @@ import pytest
 from devtools.harness import s3
 from devtools.harness.cluster import Cluster
 from devtools.harness.s3 import S3Client, S3Response
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.buckets.rows import MAX_PLAIN_PARTS, PART
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
@@ -189,7 +190,7 @@ def test_parts_whose_sizes_do_not_fit_are_refused(served: Served, send: S3Client
     send("PUT", "/bucket/uneven", b"x", {**upload, "partNumber": "1"}, headers)
     with NodeClient(str(served.cluster[0].control)) as node:  # real parts would take 3.4 GiB
         first = RowKey(PART, "bucket", upload["uploadId"], 1)
-        value = json.loads(node.ledger.rows(places=[first])["places"][0][5])
+        value = json.loads(node.ledger.rows(RowQuery(places=[first])).places[0][5])
         seal = value["seal"]
         for start in range(1, count + 1, 250):
             node.ledger.change(Txn(tuple(

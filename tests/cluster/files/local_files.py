@@ -13,7 +13,8 @@ import pytest
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client
 from p2pfs.client.upload import encrypt as upload_encrypt
-from p2pfs.client.upload import send
+from p2pfs.client.upload import send_plan, send_tree
+from p2pfs.local import tree_walk
 from p2pfs.local.tree_walk import ReadFailed
 
 
@@ -66,14 +67,14 @@ def inside(ref: str, path: str) -> str:
 
 def make_unreadable(monkeypatch: pytest.MonkeyPatch, name: bytes) -> None:
     """Modes do not stop root."""
-    original = send.open_file
+    original = tree_walk.open_file
 
     def open_file(path: bytes) -> int:
         if os.path.basename(path).startswith(name):
             raise ReadFailed(f"cannot read {path!r}")
         return original(path)
 
-    for module in (send, upload_encrypt):
+    for module in (send_tree, send_plan, tree_walk, upload_encrypt):
         monkeypatch.setattr(module, "open_file", open_file)
 
 

@@ -11,11 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.all_verbs import send_raw
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import open_request
 from p2pfs.client.upload.changing_files import InlineSender
+from p2pfs.pins.verbs import STORE, StoreOptions
 
 MIB = 1024 * 1024
 
@@ -70,7 +72,7 @@ def test_a_file_that_is_sent_again_counts_once(node: Node) -> None:
     """Send the bytes inline, as a remote client does when the node cannot read the file itself."""
     with Client(str(node.control)) as client:
         for is_root in (True, False):
-            with open_request(client._calls, "STORE", {"name": "again"}, Deadline(60.0), None) as out:
+            with open_request(client._calls, STORE, StoreOptions("again"), Deadline(60.0), None) as out:
                 if not is_root:
                     out.record("DIR", b"d")
                 with InlineSender(out, b"f", may_be_small=False) as file:
@@ -79,8 +81,8 @@ def test_a_file_that_is_sent_again_counts_once(node: Node) -> None:
                 if not is_root:
                     out.record("END")
                 receipt = out.end()
-            assert (receipt["size"], receipt["blocks"]) == (14, 1 if is_root else 2)
-            assert client.open(receipt["cid"] + ("" if is_root else "/f")).read() == b"the second try"
+            assert (receipt.size, receipt.blocks) == (14, 1 if is_root else 2)
+            assert client.open(str(receipt.cid) + ("" if is_root else "/f")).read() == b"the second try"
 
 
 def test_modes_and_times_are_preserved_and_listed(node: Node, tmp_path: Path) -> None:
@@ -100,7 +102,7 @@ def test_modes_and_times_are_preserved_and_listed(node: Node, tmp_path: Path) ->
         stored = client.store(tree, preserve=True)
 
         def rows(ref: str) -> dict[str, tuple[object, object]]:
-            lines = b"".join(client._calls.stream(Deadline(60.0), "LIST", ref)).splitlines()
+            lines = send_raw(client, "LIST", ref)[0].splitlines()
             return {row["name"]: (row.get("mode"), row["mtime"]) for row in map(json.loads, lines)}
 
         assert rows(str(stored.cid)) == {
@@ -113,10 +115,10 @@ def test_modes_and_times_are_preserved_and_listed(node: Node, tmp_path: Path) ->
             assert client.store(tree / name, preserve=True).cid == inside
             assert client.store(tree / name, preserve=True, strict=False).cid == inside
             with (
-                open_request(client._calls, "STORE", {}, Deadline(60.0), None) as out,
+                open_request(client._calls, STORE, StoreOptions(), Deadline(60.0), None) as out,
                 (tree / name).open("rb") as opened,
             ):
                 with InlineSender(out, b"from another machine", may_be_small=False, fd=opened.fileno()) as file:
                     file.send(iter(lambda: opened.read(MIB), b""))
-                assert out.end()["cid"] == str(inside)
+                assert out.end().cid == inside
         assert client.store(tree).cid != stored.cid

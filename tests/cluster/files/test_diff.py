@@ -13,9 +13,9 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
-from p2pfs.client.download import local_caches
+from p2pfs.client import user_cache
+from p2pfs.client.download import tree_updater
 from p2pfs.client.download.matching_ranges import BlockRange
-from p2pfs.client.download.update import tree_updater
 from p2pfs.formats.ipld.tree_change import Change
 
 BIG = random.Random(1).randbytes(2 * 1024 * 1024 + 5)
@@ -37,7 +37,7 @@ def client(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Itera
     for name in ("CONFIG", "CACHE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(local_caches, "MIN_AGE_NS", -10**9)
+    monkeypatch.setattr(user_cache, "MIN_AGE_NS", -10**9)
     write("old", {"big": BIG, "gone/x": b"x", "sub/small": b"1", "sub/same": b"s", "turns": b"t"})
     write("new", {"big": BIG[:-1] + b"!", "new/y": b"y", "sub/small": b"2", "sub/same": b"s", "turns/z": b""})
     os.mkdir("new/new/empty")
@@ -95,7 +95,7 @@ def test_what_store_excludes_is_not_added(client: Client) -> None:
 def test_a_second_diff_reads_no_unchanged_file(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     cid = client.store("old").cid
     assert not lines(client.diff(cid, "./old"))
-    monkeypatch.delattr(BlockRange, "is_valid_in")
+    monkeypatch.delattr(BlockRange, "read")
     monkeypatch.delattr(tree_updater, "matches")
     assert not lines(client.diff(cid, "./old"))
 

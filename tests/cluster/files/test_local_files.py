@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.all_verbs import send_raw
 from devtools.harness.cluster import Node
 from devtools.harness.mirror import NAME, Site
 from p2pfs import Client, errors
-from p2pfs.client.upload import send
+from p2pfs.client.upload import send_tree
 from tests.cluster.files.local_files import client as client
 from tests.cluster.files.local_files import files, inside, make, make_unreadable, mode, store, without_notes
 from tests.cluster.files.local_files import node as node
@@ -155,7 +156,7 @@ def test_notes_survive_rename_restore_and_a_mirror(client: Client, tmp_path: Pat
     tree = make("tree", "a", ".env")
     with Site(tmp_path / "source") as source, Site(tmp_path / "mirror") as mirror:
         source.client.store(tree, name="first", exclude=".env")
-        source.client._calls.query(client._deadline(), "REPIN", {"name": "first", "to": "second"})
+        send_raw(source.client, "REPIN", body={"role": "admin"} | {"name": "first", "to": "second"})
         source.client.remove("second")
         source.client.restore("second")
         mirror.node.cli("mirror", "add", f"--credentials={source.grant()}", NAME, source.address)
@@ -168,9 +169,9 @@ def test_notes_survive_rename_restore_and_a_mirror(client: Client, tmp_path: Pat
 
 def test_delete_keeps_a_file_that_the_node_could_not_read(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     tree = make(make("tree", "a"), "sub/large", text="x" * 200_000)
-    original = send.open_file
+    original = send_tree.open_file
     monkeypatch.setattr(  # the node gets the descriptor of a large file
-        send, "open_file", lambda path: os.open(path, os.O_WRONLY) if b"large" in path else original(path)
+        send_tree, "open_file", lambda path: os.open(path, os.O_WRONLY) if b"large" in path else original(path)
     )
     stored = client.store(tree, strict=False)
     assert [it.kind for it in stored.left_out] == ["unread"]

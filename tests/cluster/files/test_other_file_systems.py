@@ -61,7 +61,7 @@ def test_a_directory_is_fetched_updated_and_stored(client: Client, kind: str, pr
         ref = store(client, make(tree, "photos/b.jpg"), preserve=preserve)
         client.get(ref, copy, update=True, delete=True)
         assert files(copy) == {"README", "photos/a.jpg", "photos/b.jpg"}
-        assert client.get(ref, copy, update=True, delete=True) == Updated(str(copy), 0, 0, 3, 0, 0)
+        assert client.get(ref, copy, update=True, delete=True)[:8] == Updated(str(copy), 0, 0, 3, 0, 0)[:8]
         assert store(client, copy) == store(client, tree)
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.all_verbs import send_raw
 from devtools.harness.cluster import Node
 from p2pfs import Client
 from tests.cluster import buckets
@@ -47,7 +48,7 @@ def put_folder(client: Client, name: str) -> None:
 
 
 def edit(client: Client, name: str, *changes: tuple[str, str | None]) -> None:
-    client._calls.query(client._deadline(), "REPIN", {"name": name, "changes": changes})
+    send_raw(client, "REPIN", body={"role": "admin"} | {"name": name, "changes": changes})
 
 
 @pytest.mark.parametrize("bucket", ["plain", "encrypted"])

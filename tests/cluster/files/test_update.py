@@ -14,10 +14,9 @@ import pytest
 from devtools.demo import is_same_tree
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
-from p2pfs.client import part_files
-from p2pfs.client.download import local_caches
+from p2pfs.client import part_files, user_cache
 from p2pfs.client.download import update_directory as download_update
-from p2pfs.client.download.update.atomic_replace import PART_SUFFIX
+from p2pfs.client.download.atomic_replace import PART_SUFFIX
 from p2pfs.client.download.update_directory import Updated
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.formats.ipld import car, dagpb, varint
@@ -46,7 +45,7 @@ def _own_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("CONFIG", "CACHE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(local_caches, "MIN_AGE_NS", 0)
+    monkeypatch.setattr(user_cache, "MIN_AGE_NS", 0)
 
 
 def data(size: int) -> bytes:
@@ -71,10 +70,10 @@ def store_ref(client: Client, path: Path, encrypt: bool) -> str:
 def count_bytes(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Return a list that collects the size of every file chunk downloaded from now on."""
     sizes: list[int] = []
-    original = type(client._calls).parts
+    original = type(client._calls).stream
 
-    def parts(calls: Any, deadline: Any, shape: Any, verb: str, *args: Any, **kwargs: Any) -> Any:
-        answers = original(calls, deadline, shape, verb, *args, **kwargs)
+    def parts(calls: Any, deadline: Any, verb: Any, *args: Any, **kwargs: Any) -> Any:
+        answers = original(calls, deadline, verb, *args, **kwargs)
 
         def counted() -> Generator[bytes, None, Any]:
             for part in answers:
@@ -82,10 +81,15 @@ def count_bytes(client: Client, monkeypatch: pytest.MonkeyPatch) -> list[int]:
                 yield part
             return answers.end
 
-        return ResponseStream(counted()) if verb == "READ" else answers
+        return ResponseStream(counted()) if verb.name == "READ" else answers
 
-    monkeypatch.setattr(type(client._calls), "parts", parts)
+    monkeypatch.setattr(type(client._calls), "stream", parts)
     return sizes
+
+
+def counts(it: Updated) -> tuple[int, ...]:
+    assert it.path.endswith("/copy") and not it.left_out
+    return it.new, it.changed, it.same, it.deleted, it.kept
 
 
 def state(path: Path) -> tuple[int, int]:
@@ -99,7 +103,7 @@ def test_update_syncs_directory(
 ) -> None:
     client, tree, copy = clients[where], make_tree(tmp_path / "tree"), tmp_path / "copy"
     ref = store_ref(client, tree, encrypt)
-    assert client.get(ref, copy, update=True) == Updated(str(copy), 4, 0, 0, 0, 0)
+    assert counts(client.get(ref, copy, update=True)) == (4, 0, 0, 0, 0)
     before = state(copy / "sub/small")
     (copy / "nothing").write_bytes(b"something")
     (copy / "mine").mkdir()
@@ -108,14 +112,15 @@ def test_update_syncs_directory(
         big.seek(2 * MIB)
         big.write(b"changed")
     planned = client.get(ref, copy, update=True, dry_run=True, delete=True)
-    assert planned._replace(changes=None) == Updated(str(copy), 0, 2, 2, 1, 0)
+    assert counts(planned) == (0, 2, 2, 1, 0)
     assert (copy / "nothing").read_bytes() == b"something"
     with monkeypatch.context() as patch:
         sizes = count_bytes(client, patch)
-        assert client.get(ref, copy, update=True) == Updated(str(copy), 0, 2, 2, 0, 1)
+        assert counts(done := client.get(ref, copy, update=True)) == (0, 2, 2, 0, 1)
+    assert 0 < done.fetched_bytes < 1.1 * MIB and done.fetched_bytes + done.reused_bytes == 4 * MIB + 1
     assert sum(sizes) < 1.1 * MIB, "one block of the large file"
     assert (copy / "mine" / "a").read_bytes() == b"mine"
-    assert client.get(ref, copy, update=True, delete=True) == Updated(str(copy), 0, 0, 4, 1, 0)
+    assert counts(client.get(ref, copy, update=True, delete=True)) == (0, 0, 4, 1, 0)
     assert is_same_tree(tree, copy)
     again = store_ref(client, tree, encrypt)
     assert client.get(again, copy, update=True).same == 4, "also when it was encrypted anew"
@@ -147,7 +152,7 @@ def test_entries_of_another_type_are_replaced(clients: dict[str, Client], tmp_pa
     (copy / "nothing").mkdir()
     for dry_run in (True, False):
         updated = client.get(ref, copy, update=True, dry_run=dry_run)
-        assert updated._replace(changes=None) == Updated(str(copy), 2, 3, 0, 0, 0)
+        assert counts(updated) == (2, 3, 0, 0, 0)
     assert is_same_tree(tree, copy)
     assert (outside / "small").read_bytes() == b"of somebody else", "no link leads an update out"
     (copy / "nothing").unlink()
@@ -237,8 +242,8 @@ def test_a_home_is_not_emptied(clients: dict[str, Client], tmp_path: Path, monke
     monkeypatch.setenv("HOME", str(tmp_path))
     with pytest.raises(errors.Refused, match="--delete would remove everything else"):
         clients["here"].get(ref, tmp_path, update=True, delete=True)
-    with pytest.raises(errors.UsageError, match="only directories are updated"):
-        clients["here"].get(f"{ref}/nothing", tmp_path / "x", update=True)
+    with pytest.raises(errors.UsageError, match="only directories and files are updated"):
+        clients["here"].get(f"{ref}/link", tmp_path / "x", update=True)
 
 
 def make_car(path: Path, content: bytes) -> Path:
@@ -307,4 +312,4 @@ def test_interrupted_get_resumes(
     client.get(ref, "copy")
     assert Path("copy").read_bytes() == WHOLE
     assert sum(sizes) < (most + 0.1) * MIB
-    assert sorted(os.listdir()) == ["copy", "source"]
+    assert set(os.listdir()) - {"CACHE"} == {"copy", "source"}

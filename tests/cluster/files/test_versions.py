@@ -125,7 +125,7 @@ def test_list_and_restore_removed_names_by_pattern(client: Client, node: Node) -
 
 
 def test_restore_dry_run_matches_restore(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.client.api.list_and_remove.FIRST_PAGE_ROWS", 1)
+    monkeypatch.setattr("p2pfs.client.api.list_and_remove.PAGE_ROWS", 1)
     old, new = store(client, "p", "p1", "p2")
     store(client, "q", "p1")
     for ref in (new, old):
@@ -167,8 +167,8 @@ def test_each_name_is_listed_once_and_its_versions_with_removed_ones(client: Cli
 
 
 def test_long_lists_come_in_pages(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("p2pfs.client.api.list_and_remove.FIRST_PAGE_ROWS", 1)
-    monkeypatch.setattr("p2pfs.client.api.list_and_remove.PAGE", 2)
+    monkeypatch.setattr("p2pfs.client.api.list_and_remove.PAGE_ROWS", 1)
+    monkeypatch.setattr("p2pfs.client.api.list_and_remove.MAX_PAGE", 2)
     for number in range(5):
         store(client, f"j{number}", "j")
     assert [one.name for one in client.names(pattern="j?")] == ["j4", "j3", "j2", "j1", "j0"]

@@ -16,10 +16,12 @@ import pytest
 
 from devtools.harness.cluster import ROOT, Cluster, wait_until
 from p2pfs import Client
-from p2pfs.client import Stored, reports
+from p2pfs.admin.verbs import Audited
+from p2pfs.client import Stored
 from p2pfs.formats.json_records import decode, encode
 from p2pfs.gateway.api.dispatch import ROUTES
 from p2pfs.gateway.api.openapi import role_for
+from p2pfs.repair.verbs import Scrubbed
 from tests.cluster.http.api_client import MIB, Api
 from tests.cluster.http.http_client import http_request
 from tests.cluster.operations.documented_commands import code_blocks, shell
@@ -125,8 +127,8 @@ def test_import_audit_and_scrub(api: Api, tmp_path: Path) -> None:
     imported = api.json("POST", "import?name=imported", (tmp_path / "car").read_bytes(), status=201)
     assert [(root["cid"], root["name"]) for root in imported["roots"]] == [(cid, "imported")]
     assert api.json("POST", "import", b"no CAR", status=422)["error"] == "MALFORMED"
-    decode(reports.Audited, api.json("POST", "audit", status=202))
-    decode(reports.Scrubbed, api.json("POST", "scrub", status=202))
+    decode(Audited, api.json("POST", "audit", status=202))
+    decode(Scrubbed, api.json("POST", "scrub", status=202))
 
 
 def test_invalid_upload_is_not_pinned(api: Api) -> None:

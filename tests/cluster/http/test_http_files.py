@@ -14,6 +14,7 @@ from devtools.harness.cluster import Cluster
 from p2pfs import Client
 from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Backend
+from p2pfs.pins.gateway_verbs import FILES_STAMP
 from tests.cluster.http.api_client import MIB
 from tests.cluster.http.files_client import (
     Files,
@@ -99,12 +100,12 @@ def test_objects_are_sorted_counted_and_updated_as_pins_are(files: Files) -> Non
             assert [(it["name"], it["versions"]) for it in files.rows(folder, order=order, limit=1)] == [
                 ("b", 3), ("a", 1),
             ]
-        stamp = files.client.catalog.files_stamp()
+        stamp = files.client.transport.call(FILES_STAMP, None)
         unchanged = {"If-None-Match": files.get("folder", folder).headers["ETag"]}
         assert files.request("GET", f"folder?path={folder}", None, "read", **unchanged).status == 304
         files.put(f"{folder}needle", b"")
         assert files.request("GET", f"folder?path={folder}", None, "read", **unchanged).status == 200
-        assert files.client.catalog.files_stamp() != stamp
+        assert files.client.transport.call(FILES_STAMP, None) != stamp
     assert files.listed("", search="NEEDLE") == ["counted/needle", "s3://counted/needle"]
 
 

@@ -12,9 +12,11 @@ import pytest
 
 from devtools.harness.cluster import Cluster
 from p2pfs import Client
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.buckets.backend import Backend
-from p2pfs.gateway.files.file_rows import pin_row
-from p2pfs.gateway.files.row_sources import decode_cursor
+from p2pfs.gateway.files.entry_sources import decode_cursor
+from p2pfs.gateway.files.file_entries import pin_row
+from p2pfs.pins.verbs import ListedPin
 from tests.cluster.http.files_client import Files, files, tar_of, unpacked  # noqa: F401 - files is a fixture
 from tests.cluster.http.http_client import HttpResponse, http_request
 
@@ -84,7 +86,7 @@ def test_the_note_in_an_archive_replaces_no_file(files: Files) -> None:
 
 
 def test_a_directory_is_a_folder_on_a_node_that_lacks_its_root(files: Files) -> None:
-    pin = {"cid": files.put("elsewhere/", tar_of({"a": b"1"}))["cid"], "size": 1, "created": 1, "type": None}
+    pin = ListedPin(CID.parse(files.put("elsewhere/", tar_of({"a": b"1"}))["cid"]), "elsewhere", 1, None, 1, 2, 1)
     assert pin_row(files.client, "elsewhere", pin).path == "elsewhere/"
 
 

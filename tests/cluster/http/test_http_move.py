@@ -11,11 +11,13 @@ import pytest
 
 from devtools.harness.webhook import rules_document
 from p2pfs import errors
-from p2pfs.buckets.read_only import claim_key
+from p2pfs.buckets.mirror_write_guard import claim_key
 from p2pfs.buckets.rows import Object
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.move import FILES_PER_REQUEST
+from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
 from p2pfs.s3_formats.access.public_access import public_policy
 from tests.cluster import buckets
 from tests.cluster.console.key_site import (  # noqa: F401 - a fixture and a mark
@@ -71,7 +73,7 @@ def test_what_cannot_move_is_refused(site: Site) -> None:
     assert "only within" in reasons(site.post("move", "tree/a", to=""))
     assert "being moved" in reasons(site.post("move", f"{bucket}a/a/", to=bucket))
     with pytest.raises(errors.Refused, match="another version"):
-        site.client.catalog.repin("tree", "admin", changes=[("a", None)], base=cid)
+        site.client.transport.call(REPIN, RepinRequest("tree", "admin", changes=[("a", None)], base=CID.parse(cid)))
     assert site.post("move", "tree/", to="", name="wood")["files"] == 1 and site.listed("wood/") == ["a"]
 
 

@@ -20,7 +20,7 @@ import pytest
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from p2pfs import Client, errors
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.files.row_sources import decode_cursor, encode_cursor
+from p2pfs.gateway.files.entry_sources import decode_cursor, encode_cursor
 from p2pfs.gateway.share.folders import ROWS_PER_PAGE
 from p2pfs.ledger.rows import Row, RowKey, Txn
 from p2pfs.shares import share_links

@@ -99,7 +99,7 @@ def test_every_form_of_ref(client: Client, tree: Path) -> None:
 def test_every_key_is_reachable_exactly_once(
     client: Client, s3: Any, monkeypatch: pytest.MonkeyPatch, seed: int, kind: str
 ) -> None:
-    monkeypatch.setattr(folders, "MAX_ENTRIES", seed)
+    monkeypatch.setattr(folders, "MAX_PAGE", seed)
     monkeypatch.setattr(folders, "MIN_WINDOW", seed)
     rng, top, keys = random.Random(seed), f"keys{seed}", []
     if kind == "buckets":
@@ -122,7 +122,7 @@ def test_every_key_is_reachable_exactly_once(
 
 
 def test_versions_are_named_by_date(client: Client, s3: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(roots, "MAX_ENTRIES", 2)
+    monkeypatch.setattr(roots, "MAX_PAGE", 2)
     client.create_bucket("history", object_lock=True)
     for data in (b"first", b"", b"third"):
         for name in ("note", "notes", "s3://history/note", "s3://history/notes"):
@@ -189,7 +189,7 @@ def test_content_of_other_programs(client: Client) -> None:
 def test_a_lying_node_is_noticed(client: Client, tree: Path, monkeypatch: pytest.MonkeyPatch, path: str) -> None:
     cid = str(client.store(tree).cid)
     file, directory = find(client, cid, path), find(client, cid)
-    request, stream = Calls.request, Calls.stream
+    request, stream = Calls.call, Calls.stream
 
     def flip(data: bytes) -> bytes:
         return bytes(data[:-1]) + bytes([data[-1] ^ 1])
@@ -199,7 +199,7 @@ def test_a_lying_node_is_noticed(client: Client, tree: Path, monkeypatch: pytest
         return parts.end
 
     with monkeypatch.context() as patch:
-        patch.setattr(Calls, "request", lambda *args, **kwargs: flip(request(*args, **kwargs)))
+        patch.setattr(Calls, "call", lambda *args, **kwargs: flip(request(*args, **kwargs)))
         patch.setattr(Calls, "stream", lambda *args, **kwargs: ResponseStream(flipped(stream(*args, **kwargs))))
         with pytest.raises(errors.Corrupt):
             read(file)

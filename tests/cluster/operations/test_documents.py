@@ -17,7 +17,7 @@ import pytest
 
 from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import CLI, ROOT, Cluster, free_port, wait_until
-from p2pfs.buckets.declarations import SETTINGS
+from p2pfs.admin.verbs import SETTINGS
 from p2pfs.disks.datadir import TEMP_SUFFIX
 from tests.cluster.operations.documented_commands import clean_environment, code_blocks, shell
 from tests.doc_pages import cells, read_page, section
@@ -135,7 +135,8 @@ def test_apply_recipe(tmp_path: Path) -> None:
 # --- docs/MONITORING.md ------------------------------------------------------------------------------
 
 def test_every_status_field_is_documented(cluster: Cluster) -> None:
-    listed = [name for row in cells(section("OUTPUT.md", "Status")) for name in re.findall(r"`(\w+)`", row[1])]
+    rows = cells(section("OUTPUT.md", "Status").partition("\n### ")[0])
+    listed = [name for row in rows for name in re.findall(r"`(\w+)`", row[1])]
     assert sorted(listed) == sorted(cluster[0].json("status", check=False)[0])
 
 
@@ -304,5 +305,5 @@ def test_every_file_of_a_data_directory_is_explained(tmp_path: Path) -> None:
         "catalog-dropped-1750000000000.jsonl", "ledger.jsonl", "ledger.sqlite.reserve", "ledger.sqlite.new",
         "superseded", "disks.json", "starts.jsonl", "settings.json", "master-keys", "master-keys.copy",
         "webhook-NAME.token", "capacity.jsonl", "history.jsonl", "packs", "recent", "drives.json", "failing.json",
-        "recovery-secret", "restored-kit", "root-key",
+        "recovery-secret", "restored-kit", "root-key", "without-ledger",
     }

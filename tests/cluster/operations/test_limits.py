@@ -13,15 +13,16 @@ from devtools.harness.attacks import Target
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
 from p2pfs.catalog.pins import MAX_NAME_BYTES
-from p2pfs.cluster.swim.member import MAX_BROADCASTS, MAX_ROWS, Member, gossip_to_wire
+from p2pfs.cluster.swim.member import MAX_BROADCASTS, MAX_ROWS, Member
+from p2pfs.cluster.verbs import Table
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.net import tls
-from p2pfs.net.framed_socket import TimeLimits
-from p2pfs.node.content.store_records import MAX_DEPTH
-from p2pfs.node.handlers.peers.blocks import MAX_HAVE_CIDS
-from p2pfs.node.handlers.requests import MAX_REPLICAS
+from p2pfs.net.timeouts import TimeLimits
+from p2pfs.pins.verbs import MAX_REPLICAS
 from p2pfs.protocol import block_batch, wire
+from p2pfs.protocol.block_verbs import MAX_HAVE_CIDS, MAX_LISTING_BYTES, MAX_LOCATED
+from p2pfs.transfers.records import MAX_DEPTH
 from tests.cluster.operations.refusals import message
 
 CIDS = [CID(RAW, multihash(SHA2_256, b"%d" % number)) for number in range(MAX_HAVE_CIDS + 1)]
@@ -42,11 +43,19 @@ def target(node: Node, tmp_path_factory: pytest.TempPathFactory) -> Target:
 def gossip_body(target: Target, rows: int) -> bytes:
     others = [ME._replace(id=f"other-{number}") for number in range(rows)]
     # A member that has left owns no blocks, so the other tests still see a one-node cluster.
-    return wire.dump_json(gossip_to_wire(target.member._replace(state="left"), others))
+    return Table(target.member._replace(state="left"), others).to_body()
 
 
 def blocks(count: int) -> bytes:
     return block_batch.pack((cid, b"x") for cid in CIDS[:count])
+
+
+def listing(count: int, rest: str = "1") -> bytes:
+    return "\n".join(f"{cid} {rest}" for cid in CIDS[:count]).encode()
+
+
+def put(listed: bytes, size: int) -> bytes:
+    return message(f"PUTBLOCKS {len(listed)}", listed + bytes(size))
 
 
 MEMBER_CASES: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
@@ -56,15 +65,30 @@ MEMBER_CASES: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "a message": (b"PIN %d\r\n" % (wire.MAX_MESSAGE + 1), errors.TooBig),
     "CIDs of HAVE": (message("HAVE check", block_batch.pack_cids(CIDS)), errors.TooBig),
     "lines of DISCARD": (message("DISCARD", b"\n".join(b"%s 1" % str(cid).encode() for cid in CIDS)), errors.TooBig),
+    "CIDs of LOCATE": (message("LOCATE check", block_batch.pack_cids(CIDS[: MAX_LOCATED + 1])), errors.TooBig),
+    "replicas to put": (put(listing(129), 129), errors.TooBig),
+    "bytes of replicas": (put(listing(2, str(wire.MAX_BLOCK // 2 + 1)), wire.MAX_BLOCK + 2), errors.TooBig),
+    "blocks of stripes": (put(listing(17, "1 -"), 17), errors.TooBig),
+    "a block of a stripe": (put(listing(1, f"{wire.MAX_BLOCK + 1} -"), 0), errors.TooBig),
+    "a listing beyond the body": (message("PUTBLOCKS 9", b"x"), errors.TooBig),
+    "a listing": (put(bytes(MAX_LISTING_BYTES + 1), 0), errors.TooBig),
+    "more than is listed": (put(listing(1), 2), errors.ProtocolError),
+    "a replica beside a stripe": (put(listing(2) + b" -", 2), errors.ProtocolError),
+    "an identity CID in a stripe": (put(listing(1, "1 bafkqaaa"), 1), errors.ProtocolError),
+    "an identity CID in a run": (message("GETBLOCKS run", b"bafkqaaa 1"), errors.ProtocolError),
+    "blocks of a run": (message("GETBLOCKS run", listing(17)), errors.TooBig),
+    "small blocks to get": (message("GETBLOCKS small", listing(129)), errors.TooBig),
+    "blocks to search": (message("GETBLOCKS search", listing(2)), errors.TooBig),
+    "lists of STOW": (message(f"STOW {CIDS[0]}:1 -/-", b"x"), errors.ProtocolError),
     "blocks of PUTS": (message("PUTS", blocks(block_batch.MAX_BLOCKS_PER_BATCH + 1)), errors.TooBig),
     "a block of PUTS": (message("PUTS", block_batch.pack([(CIDS[0], bytes(100))])[:-1]), errors.TooBig),
     "CIDs of GETS": (
         message("GETS", block_batch.pack_cids(CIDS[: block_batch.MAX_BLOCKS_PER_BATCH + 1])),
         errors.TooBig,
     ),
-    "a bucket": (message("BUCKET 256", b""), errors.ProtocolError),
-    "digests of a bucket": (b"BUCKET 0 %d\r\n" % (wire.MAX_BLOCK + 1), errors.TooBig),
-    "half a digest": (message("BUCKET 0", b"x" * 17), errors.ProtocolError),
+    "a partition": (message("DIFFPINS 256", b""), errors.ProtocolError),
+    "digests of a partition": (b"DIFFPINS 0 %d\r\n" % (wire.MAX_BLOCK + 1), errors.TooBig),
+    "half a digest": (message("DIFFPINS 0", b"x" * 17), errors.ProtocolError),
     "brackets in brackets": (message("PIN", b"[" * 500_000), errors.ProtocolError),
     "a version": (b"HELLO p2pfs/2 client 0123456789abcdef 0\r\n", errors.ProtocolError),
     "another's id": (b"HELLO p2pfs/1 %s 0123456789abcdef 0\r\n" % (b"a" * 52), errors.IdentityRefused),
@@ -129,7 +153,7 @@ def test_gossip_row_limit(node: Node, target: Target, verb: str, most: int) -> N
 
 
 def test_impersonating_a_member_is_rejected(node: Node, target: Target) -> None:
-    body = wire.dump_json(gossip_to_wire(ME._replace(id="a" * 52), []))
+    body = Table(ME._replace(id="a" * 52), []).to_body()
     with contextlib.closing(target.connect()) as connection, pytest.raises(
         errors.IdentityRefused, match="claims to be"
     ):

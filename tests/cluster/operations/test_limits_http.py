@@ -24,7 +24,8 @@ from devtools.harness.cluster import Cluster, Node, free_port
 from devtools.harness.s3 import S3Client, S3Response, send
 from p2pfs import Client
 from p2pfs.gateway.api.content_routes import MAX_PINS
-from p2pfs.gateway.common import file_response, tar_upload
+from p2pfs.gateway.common import file_response
+from p2pfs.gateway.files import upload
 from p2pfs.gateway.http import parser, server
 from p2pfs.gateway.ipfs import html_pages
 from p2pfs.gateway.s3 import paging
@@ -200,7 +201,7 @@ def test_pages(s3: S3Client, gateway: Port, node: Node, tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_nested_directories_from_a_browser(gateway: Port) -> None:
-    path, packed = "d/" * (tar_upload.MAX_DEPTH - 1) + "file", io.BytesIO()
+    path, packed = "d/" * (upload.MAX_DEPTH - 1) + "file", io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w") as tar:
         tar.addfile(tarfile.TarInfo(path))
     stored = send(gateway.number, "PUT", "/api/v1/content?path=deep/", packed.getvalue(), gateway.fields)

@@ -16,14 +16,15 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.all_verbs import send_raw
 from devtools.harness.attacks import Target
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client
 from p2pfs.access import invitations
-from p2pfs.backup import ledger_merge
 from p2pfs.catalog import pins
 from p2pfs.cluster.hlc import stamp_of
 from p2pfs.cluster.swim import member
+from p2pfs.cluster.verbs import Table
 from p2pfs.config.options import ALL_OPTIONS
 from p2pfs.formats.ipld import car, dag, dag_cbor_json, dagpb, hamt, unixfs
 from p2pfs.formats.ipld.balanced import Block
@@ -33,11 +34,14 @@ from p2pfs.ledger.rows import MAX_ROWS, RowKey
 from p2pfs.local.tree_walk import MAX_TREE_DEPTH
 from p2pfs.net import connection_limits, tls
 from p2pfs.net.client_connection import split_address
-from p2pfs.net.framed_socket import TimeLimits
-from p2pfs.node.content import store_records
-from p2pfs.node.handlers import requests
-from p2pfs.node.handlers.peers.blocks import MAX_HAVE_CIDS
+from p2pfs.net.timeouts import TimeLimits
+from p2pfs.pins.verbs import MAX_REPLICAS
 from p2pfs.protocol import block_batch, wire
+from p2pfs.protocol.block_verbs import LENGTH, MAX_HAVE_CIDS, MAX_TOKENS, Listed, Listing, Tokens
+from p2pfs.protocol.hello import MAX_TEXT
+from p2pfs.restore import ledger_merge
+from p2pfs.restore.verbs import DISPLACED
+from p2pfs.transfers import records as store_records
 from tests.cluster import buckets
 from tests.cluster.http.gateway import folder, pack
 from tests.cluster.operations.refusals import message
@@ -134,21 +138,25 @@ def test_connections_to_the_control_socket(node: Node) -> None:
 # --- requests, members, catalog and ledger -------------------------------------------------------------
 
 def test_batches(node: Node, tmp_path: Path) -> None:
-    blocks = [dags.raw(b"%d" % number) for number in range(max(MAX_HAVE_CIDS, block_batch.MAX_TOKENS))]
+    blocks = [dags.raw(b"%d" % number) for number in range(max(MAX_HAVE_CIDS, MAX_TOKENS))]
     cids, batch = [it.cid for it in blocks], [(it.cid, it.data) for it in blocks[: block_batch.MAX_BLOCKS_PER_BATCH]]
     with contextlib.closing(identity(node, tmp_path / "member").connect()) as connection:
+        listing = Listing(Listed(cid, len(data)) for cid, data in batch).to_body()
+        contents = b"".join(data for _, data in batch)
+        assert connection.request("PUTBLOCKS", len(listing), body=listing + contents).count(b"- new") == len(batch)
+        assert connection.request("GETBLOCKS", "small", body=listing)[LENGTH.size * len(batch) :] == contents
         connection.request("PUTS", body=block_batch.pack(batch))
         assert connection.request(
             "GETS", body=block_batch.pack_cids(cids[: block_batch.MAX_BLOCKS_PER_BATCH])
         ) == block_batch.pack(batch)
         assert connection.request("HAVE", "check", body=block_batch.pack_cids(cids[:MAX_HAVE_CIDS]))
-        connection.request("DISCARD", body=block_batch.pack_tokens((cid, 1) for cid in cids[-block_batch.MAX_TOKENS :]))
+        connection.request("DISCARD", body=Tokens((cid, 1) for cid in cids[-MAX_TOKENS:]).to_body())
     with buckets.Gateway(str(node.control)) as gateway:
         assert gateway.downloads.small_blocks(cids[: block_batch.MAX_BLOCKS_PER_BATCH]) == dict(batch)
 
 
 def test_largest_member_row_and_pin(node: Node, client: Client, tmp_path: Path) -> None:
-    target, text = identity(node, tmp_path / "member"), "é" * member.MAX_TEXT
+    target, text = identity(node, tmp_path / "member"), "é" * MAX_TEXT
     stored = client.store(io.BytesIO(b"x"), name="n" * pins.MAX_NAME_BYTES)
     row = target.member._replace(
         state="left", name=text, zone=text, version=text, capacity=member.MAX_CAPACITY,
@@ -157,13 +165,13 @@ def test_largest_member_row_and_pin(node: Node, client: Client, tmp_path: Path) 
     now_ms = target.member.incarnation
     pin = pins.Pin(stored.cid, "many", 1, None, pins.MAX_REPLICAS, 1, now_ms // 1000, stamp_of(now_ms), target.id)
     with contextlib.closing(target.connect()) as connection:
-        connection.request("MEMBERS", body=wire.dump_json(member.gossip_to_wire(row, [])))
+        connection.request("MEMBERS", body=Table(row, []).to_body())
         connection.request("PIN", body=wire.dump_json([pin.to_wire()]))
     assert {it["name"] for it in node.json("ls")} == {"many", "n" * pins.MAX_NAME_BYTES}
 
 
 def test_max_replicas(client: Client) -> None:
-    stored = client.store(io.BytesIO(b"x"), replicas=requests.MAX_REPLICAS)
+    stored = client.store(io.BytesIO(b"x"), replicas=MAX_REPLICAS)
     assert b"".join(client.read(stored.cid)) == b"x"
 
 
@@ -179,8 +187,8 @@ def test_rows_per_transaction_and_load(node: Node) -> None:
     rows = [value._replace(row_key=RowKey("test", "other", str(number))).to_wire()
             for number in range(ledger_merge.MAX_LOAD_ROWS)]
     with buckets.Gateway(str(node.control)) as gateway:
-        body = json.dumps({"rows": rows, "displaced": f"{ledger_merge.DISPLACED}01234567"}).encode()
-        assert gateway._calls.stream(gateway._deadline(), "LOAD", body=body).end
+        body = json.dumps({"rows": rows, "displaced": f"{DISPLACED}01234567"}).encode()
+        assert send_raw(gateway, "LOAD", body=body)[1]
 
 
 # --- content -------------------------------------------------------------------------------------------

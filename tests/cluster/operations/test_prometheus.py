@@ -85,7 +85,8 @@ def queries() -> Iterator[tuple[str, str, str]]:
             yield panel["title"], it["expr"], " ".join(re.findall(r"{{(\w+)}}", it.get("legendFormat", "")))
     for name, rule in rules().items():
         # With `bool`, a comparison has a result whenever both sides have matching series.
-        expr = re.sub(r" ([<>]|==) ", r" \1 bool ", rule["expr"])
+        condition, unless, exception = rule["expr"].partition(" unless ")
+        expr = re.sub(r" ([<>]|==) ", r" \1 bool ", condition) + unless + exception
         yield name, expr, " ".join(re.findall(r"\$labels\.(\w+)", str(rule["annotations"])))
 
 

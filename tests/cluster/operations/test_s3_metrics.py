@@ -10,7 +10,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster, free_port, wait_until
 from devtools.harness.s3 import S3Client, make_key, send
-from p2pfs.node.status.gauges import NAMED_BUCKETS
+from p2pfs.admin.metrics_handler import NAMED_BUCKETS
 
 
 class Site:

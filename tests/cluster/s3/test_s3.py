@@ -77,7 +77,7 @@ def test_objects_of_one_leaf_are_sent_in_batches(client: S3Client, served: tuple
         list(threads.map(check, contents * 6))
     for node in served[0]:
         with NodeClient(str(node.control)) as control:
-            assert 'p2pfs_requests_total{outcome="OK",verb="LEAVES"}' in control.metrics()
+            assert 'p2pfs_requests_total{outcome="OK",verb="SENDLEAVES"}' in control.metrics()
 
 
 def test_read_after_write_across_nodes(client: S3Client) -> None:

@@ -15,10 +15,7 @@ from p2pfs import Client
 
 PART_BYTES = 8 << 20
 PARTS = 16
-DATA_VERBS = {
-    "CHANGE", "GET", "GETS", "OBJECTS", "PLACE", "POURHEAD", "PUT", "PUTS", "READ", "ROWS", "STORE", "STOW", "TAKE",
-    "TAKES", "UPLOAD",
-}
+DATA_VERBS = {"CHANGE", "GETBLOCKS", "READOBJECTS", "SEND", "PUTBLOCKS", "READ", "ROWS", "STORE", "UPLOAD"}
 
 
 def requests(cluster: Cluster) -> collections.Counter[str]:
@@ -45,12 +42,12 @@ def test_requests_for_each_part_and_range(tmp_path) -> None:
         s3, listed = S3Client(ports[:1]), ""
         s3("PUT", "/bucket")
         upload = {"uploadId": s3("POST", "/bucket/key", query={"uploads": ""}).texts("UploadId")[0]}
-        with costing_at_most(cluster, UPLOAD=1, PUTS=2, STOW=2):
+        with costing_at_most(cluster, UPLOAD=1, PUTBLOCKS=4):
             for number, part in enumerate(parts, 1):
                 etag = s3("PUT", "/bucket/key", part, {**upload, "partNumber": str(number)}).headers["ETag"]
                 listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>"
         s3("POST", "/bucket/key", f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode(), upload)
-        with costing_at_most(cluster, OBJECTS=1, POURHEAD=1, TAKES=2):
+        with costing_at_most(cluster, READOBJECTS=1, SEND=1, GETBLOCKS=2):
             for number, part in enumerate(parts):
                 span = f"bytes={number * PART_BYTES}-{(number + 1) * PART_BYTES - 1}"
                 assert s3("GET", "/bucket/key", headers={"range": span}).body == part

@@ -15,7 +15,7 @@ import pytest
 
 from devtools.harness.certificates import self_signed
 from devtools.harness.cluster import Node
-from p2pfs.gateway.http.threads import THREADS
+from p2pfs.gateway.http.threads_and_buffers import THREADS
 from tests.cluster.buckets import serving
 from tests.cluster.s3.socket_uploader import Uploader, checksum
 

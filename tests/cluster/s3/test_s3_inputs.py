@@ -200,7 +200,9 @@ def test_a_bucket_in_an_unknown_host_name(client: S3Client, method: str, path: s
 @pytest.mark.parametrize("value", ["Łódź", "two\r\nlines", "a\0b"])
 def test_metadata_from_a_form_can_be_read(client: S3Client, s3: Any, port: int, value: str) -> None:
     response = form(s3, port, "a b/ż?", {"x-amz-meta-n": value, "success_action_status": "201"})
-    assert response.texts("Location") == [response.headers["Location"]] == [f"http://127.0.0.1:{port}/photos/a%20b/%C5%BC%3F"]
+    assert response.texts("Location") == [response.headers["Location"]] == [
+        f"http://127.0.0.1:{port}/photos/a%20b/%C5%BC%3F"
+    ]
     assert str(make_header(decode_header(client("HEAD", "/photos/a b/ż?").headers["x-amz-meta-n"]))) == value
 
 

@@ -21,6 +21,7 @@ from botocore import xform_name
 from botocore.exceptions import ClientError
 from botocore.session import get_session
 
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.operations import OPERATIONS
 from p2pfs.ledger.rows import RowKey, Txn
@@ -165,9 +166,9 @@ class ModelRunner:
         self._unused = ""
 
     def _rows(self, bucket: str) -> list[list[Any]]:
-        found = [it for it in self._node.ledger.rows(places=[RowKey("bucket", "", bucket)])["places"] if it]
+        found = [it for it in self._node.ledger.rows(RowQuery(places=[RowKey("bucket", "", bucket)])).places if it]
         for kind in ("object", "version", "upload", "part"):
-            found += self._node.ledger.rows(after=RowKey(kind, bucket, "", -(2**63)), is_old_enough=True)["rows"]
+            found += self._node.ledger.rows(RowQuery(after=RowKey(kind, bucket, "", -(2**63)))).rows
         return found
 
     def _state(self, bucket: str) -> str:

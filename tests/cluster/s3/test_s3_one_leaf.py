@@ -10,7 +10,7 @@ import pytest
 
 from devtools.harness.block_copies import block_copies
 from devtools.harness.s3 import S3Client
-from p2pfs.buckets.uploads import UploadRequest
+from p2pfs.buckets.gateway_verbs import UploadRequest
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import value_of
 from tests.cluster.buckets import rows, serving

@@ -8,7 +8,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from devtools.scale.prefill import add_pins, make_pins
-from p2pfs.catalog.snapshot import PAGE_RECORDS
+from p2pfs.catalog.initial_sync import PAGE_RECORDS
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import IDENTITY, multihash
 

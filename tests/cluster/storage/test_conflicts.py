@@ -13,7 +13,7 @@ from devtools.harness.cluster import Node, wait_until
 from devtools.harness.raft import await_voters, leader
 from devtools.harness.s3 import make_key
 from p2pfs import errors
-from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger import conflict_rows
 from p2pfs.ledger.rows import Row, RowKey
 from tests.cluster.buckets import boto, change, contents, listed_keys, read, rows, serving
 
@@ -53,8 +53,8 @@ def discarded(node: Node, *buckets: str) -> Iterator[None]:
         node,
         *(
             (
-                ledger_conflicts.conflict_key("h1", row_key),
-                after[row_key].value if row_key in after else ledger_conflicts.removal_value(now[row_key].seq),
+                conflict_rows.conflict_key("h1", row_key),
+                after[row_key].value if row_key in after else conflict_rows.removal_value(now[row_key].seq),
             )
             for row_key in changed
         ),

@@ -12,10 +12,12 @@ from typing import Any
 
 import pytest
 
+from devtools.harness.block_copies import BlockCopy, block_copies, copies_of
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
 from p2pfs.catalog.catalog_dump import read_snapshot
 from p2pfs.catalog.pins import Pin
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.formats.redundancy import Coding
 from tests.cluster.buckets import boto, read
 from tests.cluster.storage.parity_node import MIB, is_striped, node_with_disks, values
@@ -55,13 +57,7 @@ def has_stripes(node: Node, name: str, policy: str) -> bool:
 
 
 def stored_mib(folder: Path) -> int:
-    sizes = []
-    for path in folder.glob("*/blocks/**/*"):
-        try:
-            sizes.append(path.stat().st_size if path.is_file() else 0)
-        except FileNotFoundError:
-            continue
-    return sum(sizes) // MIB
+    return sum(it.size for it in block_copies(*filter(Path.is_dir, folder.iterdir()))) // MIB
 
 
 def await_space(nodes: Iterable[Node], folder: Path, mib: int) -> None:
@@ -211,12 +207,12 @@ def test_replicas_are_repaired_while_the_stripes_of_a_removed_pin_have_their_lea
         client.gc()
         leaves = {data[start : start + MIB] for start in range(0, len(data), MIB)}
 
-        def copies(leaf: bytes) -> list[Path]:
-            return [it for it in tmp_path.glob("disk*/blocks/**/*") if it.is_file() and it.read_bytes() == leaf]
+        def copies(leaf: bytes) -> list[BlockCopy]:
+            return copies_of(multihash(SHA2_256, leaf), *tmp_path.glob("disk*"))
 
         for leaf in leaves:
-            for path in copies(leaf)[1:]:
-                path.unlink()
+            for copy in copies(leaf)[1:]:
+                copy.unlink()
         node.stop()
         node.start()
         wait_until(lambda: all(len(copies(it)) >= 2 for it in leaves), PATIENCE_S, "each leaf is on two disks")

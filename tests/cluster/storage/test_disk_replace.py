@@ -17,12 +17,12 @@ import pytest
 from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import NODE, Node, run
 from p2pfs import Client, errors
+from p2pfs.admin.verbs import Impact, KnownDisk
 from p2pfs.cli import run_command
 from p2pfs.cli.commands import disk_changes
 from p2pfs.cli.output import Output
-from p2pfs.client.reports import Impact, KnownDisk
 from p2pfs.config import load
-from p2pfs.disks.disk_report import DiskReport
+from p2pfs.disk_health.verbs import DiskReport
 from p2pfs.setup import config_file, new_disks
 
 pytestmark = pytest.mark.trouble
@@ -192,8 +192,12 @@ def test_no_disk_is_forgotten_while_it_may_be_read(states: tuple[str, ...], monk
     node.call.client.forget_disk.side_effect = lambda id: left.remove(states[-1])
     monkeypatch.setattr(disk_changes, "POLL_S", 0)
     disk_changes.OldDisk(node, "a").retire("new")
-    steps = [name for name, *_ in node.mock_calls if name in ("settle", "set_listed", "call.client.forget_disk")]
-    assert steps == ["settle", "set_listed"] * states.count("read-only") + ["call.client.forget_disk"] and not left
+    steps = [
+        name for name, *_ in node.mock_calls if name in ("wait_for_repair", "set_listed", "call.client.forget_disk")
+    ]
+    assert steps == [
+        "wait_for_repair", "set_listed"
+    ] * states.count("read-only") + ["call.client.forget_disk"] and not left
 
 
 def test_add_takes_only_an_empty_disk_of_its_own(machine: Machine) -> None:

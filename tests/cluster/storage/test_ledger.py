@@ -10,6 +10,7 @@ import pytest
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import errors
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import ABSENT, RowKey, Txn
 
@@ -39,7 +40,7 @@ def change(node: NodeClient, txn: Txn) -> int | RowKey:
 
 def rows(node: NodeClient) -> list[object]:
     """All objects of the bucket."""
-    return list(node.ledger.rows(after=["object", "bucket", "", 0], limit=100)["rows"])
+    return list(node.ledger.rows(RowQuery(after=["object", "bucket", "", 0], limit=100)).rows)
 
 
 def voter_count(cluster: Cluster, number: int) -> int:
@@ -55,11 +56,11 @@ def voter_names(cluster: Cluster, number: int) -> set[str]:
 def test_changes_are_linearizable_across_nodes(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, cluster__replicas="2", cluster__write_quorum="2") as cluster:
         nodes = [node_client(cluster, number) for number in range(3)]
-        assert nodes[2].ledger.rows(places=[key(0)])["places"] == [None], "there is no ledger yet, and nothing in it"
+        assert nodes[2].ledger.rows(RowQuery(places=[key(0)])).places == [None], "there is no ledger yet"
         for number in range(12):
             txn = Txn(((key(number), json.dumps({"n": number})),), ((key(number), ABSENT),))
             seq = nodes[number % 3].ledger.change(txn)
-            found = nodes[(number + 1) % 3].ledger.rows(places=[key(number)])["places"][0]
+            found = nodes[(number + 1) % 3].ledger.rows(RowQuery(places=[key(number)])).places[0]
             assert found[4:] == [seq, json.dumps({"n": number})], "what was acknowledged is seen by everybody"
         assert nodes[0].ledger.change(Txn(((key(0), "{}"),), ((key(0), ABSENT),))) == key(0)
 
@@ -67,8 +68,8 @@ def test_changes_are_linearizable_across_nodes(tmp_path: Path) -> None:
         cluster[0].kill()
         outcome = change(nodes[1], Txn(((key(50), "{}"),)))
         assert isinstance(outcome, int)
-        assert nodes[2].ledger.rows(places=[key(50)])["places"][0][4] >= outcome
-        assert nodes[2].ledger.rows(usage=["object", "bucket"])["usage"][0] == 13
+        assert nodes[2].ledger.rows(RowQuery(places=[key(50)])).places[0][4] >= outcome
+        assert nodes[2].ledger.rows(RowQuery(usage=["object", "bucket"])).usage[0] == 13
         cluster[1].kill()
         cluster[0].start()
         cluster[1].start()
@@ -94,7 +95,10 @@ def test_last_of_two_voters_continues_after_forget(tmp_path: Path) -> None:
 
 
 def test_two_of_five_continue_after_all_voters_are_forgotten(tmp_path: Path) -> None:
-    with Cluster(tmp_path, 5, cluster__replicas="2", cluster__write_quorum="1", repair__suspicion_min="1s") as cluster:
+    cluster = Cluster(tmp_path, 5, cluster__replicas="2", cluster__write_quorum="1", repair__suspicion_min="1s")
+    for node in cluster.nodes[3:]:  # or all five would vote
+        node.options["node.always_on"] = "no"
+    with cluster:
         nodes = [node_client(cluster, number) for number in range(5)]
         for number in range(4):
             assert isinstance(nodes[number].ledger.change(Txn(((key(number), "{}"),))), int)

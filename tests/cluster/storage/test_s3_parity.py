@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import io
 import json
 import random
@@ -12,10 +11,11 @@ from typing import Any
 
 import pytest
 
+from devtools.harness.block_copies import block_copies
 from devtools.harness.cluster import Node, wait_until
 from p2pfs import Client, errors
 from p2pfs.formats.redundancy import Coding, Redundancy
-from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger import conflict_rows
 from p2pfs.ledger.rows import RowKey, value_of
 from tests.cluster.buckets import boto, change, read, rows, serving
 from tests.cluster.storage.parity_node import MIB, is_striped, node_with_disks, values
@@ -155,18 +155,14 @@ def test_a_restored_conflict_reuses_its_stripes(node: Node) -> None:
     s3, data = new_bucket(node, "conflict", "4+2"), content("conflict", 2 * MIB)
     s3.put_object(Bucket="conflict", Key="a", Body=data)
     (row,) = rows(node, "object", "conflict")
-    change(node, (row.row_key, None), (ledger_conflicts.conflict_key("h1", row.row_key), row.value))
+    change(node, (row.row_key, None), (conflict_rows.conflict_key("h1", row.row_key), row.value))
     node.cli("ledger", "restore")
     assert values(node, "conflict") == {"a": value_of(row)} and read(s3, "conflict", "a") == data
 
 
 def stored_mib(folder: Path) -> int:
     """Return the size of the large blocks on all disks."""
-    size = 0
-    for path in folder.glob("**/*"):
-        with contextlib.suppress(FileNotFoundError):
-            size += MIB * (path.stat().st_size == MIB)
-    return size // MIB
+    return sum(it.size == MIB for it in block_copies(*filter(Path.is_dir, folder.iterdir())))
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import contextlib
+import io
 import threading
 import time
 from collections.abc import Callable
@@ -13,7 +14,9 @@ from typing import Any
 
 from devtools.harness.cluster import Cluster, wait_until
 from p2pfs.catalog.pins import PARTITIONS
-from p2pfs.cluster.swim.member import Member, gossip_from_wire, gossip_to_wire
+from p2pfs.catalog.verbs import Digests
+from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.verbs import Table
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.json_records import encode
@@ -21,11 +24,15 @@ from p2pfs.net import tls
 from p2pfs.net.client_connection import connect
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Session
-from p2pfs.protocol import block_batch, stripe_messages, wire
+from p2pfs.protocol import wire
+from p2pfs.protocol.block_verbs import LENGTH, Listing
 from p2pfs.protocol.wire import Line
 from p2pfs.repair.audit.audit_counts import AuditCounts
+from p2pfs.version import VERSION
 from tests import sockets
 
+SMALL_READ = "GETBLOCKS small"
+"""This mode has a behaviour and a counter of its own."""
 Behaviour = Callable[["FakeMember", Session, Line], None]
 
 
@@ -46,7 +53,7 @@ class FakeMember:
 
     def __enter__(self) -> FakeMember:
         material = sockets.issue_tls_files(self._folder, self._secret)
-        handlers = {name: self._handler(name) for name in _HONEST}
+        handlers = {name: self._handler(name) for name in _HONEST.keys() - {SMALL_READ}}
         server = self._stack.enter_context(sockets.running(self._folder, handlers, node=material))
         self._stack.callback(self.closed.set)
         self.member = Member(
@@ -69,7 +76,7 @@ class FakeMember:
 
     def _handler(self, verb: str) -> Callable[[Session, Line], None]:
         def handle(session: Session, line: Line) -> None:
-            name = "GET" if verb in ("TAKE", "TAKES") else verb  # they share the behaviour and the counter of GET
+            name = SMALL_READ if (verb, *line.args) == ("GETBLOCKS", "small") else verb
             self.requests[name] += 1
             self.overrides.get(name, _HONEST[name])(self, session, line)
 
@@ -77,13 +84,13 @@ class FakeMember:
 
     def refute_suspicion(self, body: bytes) -> None:
         """Refute reports that it is suspect or dead, since it sometimes responds late on a busy machine."""
-        for row in gossip_from_wire(wire.parse_json(body, dict))[1]:
+        for row in Table.from_body(body).rows:
             if row.id == self.member.id and row.state != "alive" and row.incarnation >= self.member.incarnation:
                 self.member = self.member._replace(incarnation=row.incarnation + 1)
 
     def broadcasts(self) -> bytes:
         """Return its gossip message, which only says that it is alive."""
-        return wire.dump_json(gossip_to_wire(self.member, []))
+        return Table(self.member, []).to_body()
 
 
 def stream_of(session: Session) -> Stream:
@@ -96,7 +103,7 @@ def stream_of(session: Session) -> Stream:
 def _hello(fake: FakeMember, session: Session, line: Line) -> None:
     session.reply(wire.dump_json({
         "version": wire.VERSION, "id": fake.member.id, "instance": "0" * 16, "time_ms": int(time.time() * 1000),
-        "name": "fake", "runs": True,
+        "name": "fake", "runs": True, "release": VERSION,
     }))
 
 
@@ -110,41 +117,32 @@ def _have(fake: FakeMember, session: Session, line: Line) -> None:
     session.reply(b"".join(b"1" if cid.multihash in fake.blocks else b"0" for cid in cids))
 
 
+def _received(session: Session, line: Line) -> list[tuple[CID, bytes]]:
+    body = io.BytesIO(session.body())
+    return [(it.cid, body.read(it.size)) for it in Listing.from_body(body.read(line.args[0]))]
+
+
 def _put(fake: FakeMember, session: Session, line: Line) -> None:
-    data = bytearray(line.length)
-    session.body_into(memoryview(data))
-    is_new = line.args[0].multihash not in fake.blocks
-    fake.blocks[line.args[0].multihash] = bytes(data)
-    session.reply(b"new 1" if is_new else b"old")
-
-
-def _content(fake: FakeMember, line: Line, change: Callable[[bytes], bytes] = bytes) -> bytes | None:
-    """Return the body of the response to GET, TAKE or TAKES, with each block changed."""
-    if line.verb.name != "TAKES":
-        return change(data) if (data := fake.blocks.get(line.args[0].multihash)) is not None else None
-    blocks = [change(fake.blocks.get(cid.multihash, b"")) for cid, _ in stripe_messages.parse_blocks(line.args[0])]
-    return b"".join([*(stripe_messages.LENGTH.pack(len(it)) for it in blocks), *blocks])
-
-
-def _get(fake: FakeMember, session: Session, line: Line) -> None:
-    data = _content(fake, line)
-    if data is None:
-        not_found(fake, session, line)
-    else:
-        session.reply(data)
-
-
-def _puts(fake: FakeMember, session: Session, line: Line) -> None:
     lines = []
-    for cid, data in block_batch.unpack(memoryview(session.body())):
-        lines.append(b"old" if cid.multihash in fake.blocks else b"new 1")
-        fake.blocks[cid.multihash] = bytes(data)
+    for cid, data in _received(session, line):
+        lines.append(b"- old" if cid.multihash in fake.blocks else b"- new 1")
+        fake.blocks[cid.multihash] = data
     session.reply(b"\n".join(lines))
 
 
-def _gets(fake: FakeMember, session: Session, line: Line) -> None:
-    cids = block_batch.unpack_cids(session.body(), block_batch.MAX_BLOCKS_PER_BATCH)
-    session.reply(block_batch.pack((cid, fake.blocks[cid.multihash]) for cid in cids if cid.multihash in fake.blocks))
+def _content(fake: FakeMember, session: Session, change: Callable[[bytes], bytes] = bytes) -> bytes:
+    """Return the body of the response to GETBLOCKS, with each block changed."""
+    found = [(fake.blocks.get(it.cid.multihash, b""), it.size) for it in Listing.from_body(session.body())]
+    blocks = [change(data) if 0 < len(data) <= limit else b"" for data, limit in found]
+    return b"".join([*(LENGTH.pack(len(it)) for it in blocks), *blocks])
+
+
+def _get(fake: FakeMember, session: Session, line: Line) -> None:
+    data = _content(fake, session)
+    if line.args[0] in ("search", "verify") and data == LENGTH.pack(0):
+        not_found(fake, session, line)
+    else:
+        session.reply(data)
 
 
 def _json(value: Any) -> Behaviour:
@@ -163,18 +161,19 @@ def _text(data: bytes) -> Behaviour:
     return answer
 
 
-def _bucket(fake: FakeMember, session: Session, line: Line) -> None:
+def _differences(fake: FakeMember, session: Session, line: Line) -> None:
     """Respond that it has none of the caller's records, and no others."""
     session.reply(session.body())
 
 
 _HONEST: dict[str, Behaviour] = {
-    "HELLO": _hello, "PING": _gossip, "MEMBERS": _gossip, "PINGREQ": _text(b""), "HAVE": _have, "PUT": _put,
-    "GET": _get, "TAKE": _get, "TAKES": _get,
-    "PUTS": _puts, "GETS": _gets,
-    "DISCARD": _text(b"0"), "PIN": _json({"changed": 0}), "DIGESTS": _text(b"\n".join([b"0" * 32] * PARTITIONS)),
-    "BUCKET": _bucket, "HEALTH": _json({**encode(AuditCounts()), "is_current": True, "is_running": False,
-                                          "oldest_scrub_s": None, "missing_shards": "0", "lost_shards": "0"}),
+    "HELLO": _hello, "PING": _gossip, "MEMBERS": _gossip, "PINGREQ": _text(b""), "HAVE": _have,
+    "PUTBLOCKS": _put, "GETBLOCKS": _get, SMALL_READ: _get,
+    "DISCARD": _text(b"0"), "PIN": _json({"changed": 0}), "DIGESTS": _text(Digests([0] * PARTITIONS, 0).to_body()),
+    "DIFFPINS": _differences, "HEALTH": _json({
+        **encode(AuditCounts()), "is_current": True, "is_running": False, "oldest_scrub_s": None,
+        "lacks_records": False, "missing_shards": "0", "lost_shards": "0",
+    }),
 }
 
 
@@ -182,6 +181,7 @@ _HONEST: dict[str, Behaviour] = {
 
 def not_found(fake: FakeMember, session: Session, line: Line) -> None:
     """Respond with NOT_FOUND."""
+    session.skip_body()
     session.has_replied = True
     stream_of(session).send(b"ERR NOT_FOUND it is not here\r\n")
 
@@ -193,36 +193,26 @@ def stall(fake: FakeMember, session: Session, line: Line) -> None:
 
 
 def stall_in_body(fake: FakeMember, session: Session, line: Line) -> None:
-    """Send half of the response to GET, then stall."""
+    """Send half of the response to GETBLOCKS, then stall."""
     _send_half(fake, session, line)
     fake.closed.wait()
 
 
 def close_in_body(fake: FakeMember, session: Session, line: Line) -> None:
-    """Send half of the response to GET, then close the connection."""
+    """Send half of the response to GETBLOCKS, then close the connection."""
     _send_half(fake, session, line)
     stream_of(session).close()
 
 
 def _send_half(fake: FakeMember, session: Session, line: Line) -> None:
-    data = _content(fake, line)
+    data = _content(fake, session)
     session.has_replied = True
     stream_of(session).send(wire.format_ok(len(data)), data[: len(data) // 2])
 
 
 def wrong_bytes(fake: FakeMember, session: Session, line: Line) -> None:
-    """Answer GET with a block of the right length, and one bit of it flipped."""
-    session.reply(_content(fake, line, lambda data: data and data[:-1] + bytes([data[-1] ^ 1])))
-
-
-def wrong_small_bytes(fake: FakeMember, session: Session, line: Line) -> None:
-    """Answer GETS with blocks of the right length and with other bytes."""
-    cids = [
-        cid
-        for cid in block_batch.unpack_cids(session.body(), block_batch.MAX_BLOCKS_PER_BATCH)
-        if cid.multihash in fake.blocks
-    ]
-    session.reply(block_batch.pack((cid, bytes(len(fake.blocks[cid.multihash]))) for cid in cids))
+    """Answer GETBLOCKS with blocks of the right length, and one bit of each flipped."""
+    session.reply(_content(fake, session, lambda data: data[:-1] + bytes([data[-1] ^ 1])))
 
 
 def garbage(fake: FakeMember, session: Session, line: Line) -> None:
@@ -237,13 +227,6 @@ def claim_all(fake: FakeMember, session: Session, line: Line) -> None:
     session.reply(b"1" * len(session.body().split(b"\n")))
 
 
-def fake_puts(fake: FakeMember, session: Session, line: Line) -> None:
-    """Respond to PUTS that it already had all blocks, and store none."""
-    session.reply(b"\n".join(b"old" for _ in block_batch.unpack(memoryview(session.body()))))
-
-
 def fake_put(fake: FakeMember, session: Session, line: Line) -> None:
-    """Respond to PUT that it already had the block, and do not store it."""
-    data = bytearray(line.length)
-    session.body_into(memoryview(data))
-    session.reply(b"old")
+    """Respond to PUTBLOCKS that it already had all blocks, and store none."""
+    session.reply(b"\n".join(b"- old" for _ in _received(session, line)))

@@ -12,11 +12,11 @@ from xml.etree import ElementTree
 from devtools.harness.mirror import Site
 from devtools.harness.s3 import SECRET, S3Client, post_form
 from p2pfs import errors
-from p2pfs.gateway.s3.handlers.bucket_settings import fixed, unsupported
+from p2pfs.gateway.s3.handlers.bucket_settings import fixed, replication
 from p2pfs.gateway.s3.operations import OPERATIONS
 
 WRITES = {
-    it.name for it in OPERATIONS if it.method in ("PUT", "POST", "DELETE") and it.handler not in (fixed, unsupported)
+    it.name for it in OPERATIONS if it.method in ("PUT", "POST", "DELETE") and it.handler not in (fixed, replication)
 }
 """The intruder needs a move for each."""
 FAR = "2099-01-01T00:00:00Z"

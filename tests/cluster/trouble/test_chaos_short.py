@@ -29,7 +29,8 @@ def test_the_seed_alone_makes_the_plan() -> None:
 def test_plan_damages_one_disk_at_a_time_and_covers_all_faults() -> None:
     for seed in range(20):
         plans = tracks(seed, ALL, 5)
-        assert all(len(step.nodes) == 1 for step in itertools.islice(plans["damage"], 200))
+        for step in itertools.islice(plans["damage"], 200):
+            assert len(step.nodes) <= (2 if step.kind == "restore" else 1), "a minority of the voters may go back"
         assert all(len(set(step.nodes)) == len(step.nodes) <= 5 for step in itertools.islice(plans["trouble"], 200))
     plans = tracks(1, ALL, 5)
     assert {step.kind for plan in plans.values() for step in itertools.islice(plan, 14)} == set(ALL)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.all_verbs import send_raw
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.processes import MIB, peak_mib, process_tree, reset_peak
 from devtools.harness.s3 import S3Client, S3Response, make_key
@@ -152,5 +153,5 @@ def test_a_node_without_memory_exits(node: Node) -> None:
         gateway.ledger.stamp_ms()
         deny_more_memory(node.process.pid)
         with pytest.raises(errors.P2pfsError):
-            gateway.transport.query("CHANGE", {"rows": [[]] * 300_000})
+            send_raw(gateway, "CHANGE", body={"rows": [[]] * 300_000})
     assert node.process.wait(10) == 1 and "out of memory" in node.log()

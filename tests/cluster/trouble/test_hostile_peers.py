@@ -111,11 +111,11 @@ def is_reported(errors: set[str], words: str) -> bool:
 
 
 GETS = [
-    ("stalls before the answer", "GET", fakes.stall, "in time"),
-    ("stalls in the body", "GET", fakes.stall_in_body, "in time"),
-    ("hangs up in the body", "GET", fakes.close_in_body, "early"),
-    ("wrong bytes", "GET", fakes.wrong_bytes, "wrong bytes"),
-    ("rubbish", "GET", fakes.garbage, "printable ASCII"),
+    ("stalls before the answer", "GETBLOCKS", fakes.stall, "in time"),
+    ("stalls in the body", "GETBLOCKS", fakes.stall_in_body, "in time"),
+    ("hangs up in the body", "GETBLOCKS", fakes.close_in_body, "early"),
+    ("wrong bytes", "GETBLOCKS", fakes.wrong_bytes, "wrong bytes"),
+    ("rubbish", "GETBLOCKS", fakes.garbage, "printable ASCII"),
 ]
 
 
@@ -137,7 +137,7 @@ def test_get_survives_a_faulty_peer(
             if not is_reported(errors, named):
                 cluster[1].cli("get", "f", "-o", str(tmp_path / f"back{number}"))
     assert (tmp_path / "back").read_bytes() == path.read_bytes()
-    assert fake.requests["GET"], "nothing was tried"
+    assert fake.requests["GETBLOCKS"], "nothing was tried"
     assert is_reported(errors, named), errors
     assert elapsed_s < NOISE * baseline_s + DELAY_S
 
@@ -148,16 +148,16 @@ def test_get_survives_a_false_have(
     path = new_file(tmp_path, "f", 20)
     cluster[0].cli("store", str(path))
     baseline_s = timed_get(cluster[1], "f", tmp_path / "usual")
-    fake.overrides["HAVE"], fake.overrides["GET"] = fakes.claim_all, fakes.not_found
+    fake.overrides["HAVE"], fake.overrides["GETBLOCKS"] = fakes.claim_all, fakes.not_found
     elapsed_s = timed_get(cluster[1], "f", tmp_path / "back")
     assert (tmp_path / "back").read_bytes() == path.read_bytes()
     assert elapsed_s < NOISE * baseline_s + DELAY_S
 
 
 STORES = [
-    ("PUT is never answered", "PUT", fakes.stall, "did not take a block"),
+    ("PUTBLOCKS is never answered", "PUTBLOCKS", fakes.stall, "did not take a block"),
     ("HAVE is never answered", "HAVE", fakes.stall, "did not take a block"),
-    ("rubbish to PUT", "PUT", fakes.garbage, "printable ASCII"),
+    ("rubbish to PUTBLOCKS", "PUTBLOCKS", fakes.garbage, "printable ASCII"),
     ("rubbish to HAVE", "HAVE", fakes.garbage, "printable ASCII"),
 ]
 
@@ -170,8 +170,6 @@ def test_store_survives_a_faulty_peer(
     _, baseline_s = timed_store(cluster[0], new_file(tmp_path, "usual", 40))
     settle(cluster)
     fake.overrides[verb] = behaviour
-    if verb == "PUT":  # the branch is a small block, and may be sent after the peer is no longer avoided
-        fake.overrides["PUTS"] = behaviour
     with PeerErrorWatcher(cluster[0]) as errors:
         receipt, elapsed_s = timed_store(cluster[0], path)
     assert is_reported(errors, named), errors
@@ -179,7 +177,7 @@ def test_store_survives_a_faulty_peer(
     assert receipt["replicas"] == 2
     assert receipt["nodes"] == ["node-a", "node-b"]
     assert elapsed_s < NOISE * baseline_s + STORE_DELAY_S
-    fake.overrides["GET"] = fake.overrides["HAVE"] = fakes.garbage
+    fake.overrides["GETBLOCKS"] = fake.overrides["HAVE"] = fakes.garbage
     for node in cluster:
         node.cli("get", "f", "-o", str(tmp_path / node.name / "back"))
         assert (tmp_path / node.name / "back").read_bytes() == path.read_bytes()
@@ -194,7 +192,7 @@ def new_tree(folder: Path, name: str) -> Path:
 
 
 @pytest.mark.parametrize(("verb", "behaviour", "named"), [
-    ("PUTS", fakes.stall, "small blocks within"), ("PUTS", fakes.garbage, "printable ASCII"),
+    ("PUTBLOCKS", fakes.stall, "small blocks within"), ("PUTBLOCKS", fakes.garbage, "printable ASCII"),
     ("HAVE", fakes.stall, "small blocks within"),
 ])
 def test_small_writes_survive_a_faulty_peer(
@@ -212,7 +210,7 @@ def test_small_writes_survive_a_faulty_peer(
 
 
 @pytest.mark.parametrize(("behaviour", "named"), [
-    (fakes.stall, "in time"), (fakes.garbage, "printable ASCII"), (fakes.wrong_small_bytes, "wrong bytes"),
+    (fakes.stall, "in time"), (fakes.garbage, "printable ASCII"), (fakes.wrong_bytes, "wrong bytes"),
 ])
 def test_small_reads_survive_a_faulty_peer(
     cluster: Cluster, fake: FakeMember, tmp_path: Path, behaviour: fakes.Behaviour, named: str
@@ -226,13 +224,13 @@ def test_small_reads_survive_a_faulty_peer(
     reader.start()
     baseline_s = timed_get(reader, "tree", tmp_path / "usual")
     settle(cluster)
-    fake.overrides["GETS"] = behaviour
+    fake.overrides[fakes.SMALL_READ] = behaviour
     fake.requests.clear()
     with PeerErrorWatcher(reader) as errors:
         elapsed_s = timed_get(reader, "tree", tmp_path / "back")
     for path in tree.iterdir():
         assert (tmp_path / "back" / path.name).read_bytes() == path.read_bytes()
-    assert fake.requests["GETS"], "nothing was tried"
+    assert fake.requests[fakes.SMALL_READ], "nothing was tried"
     assert is_reported(errors, named), errors
     assert elapsed_s < NOISE * baseline_s + DELAY_S
 
@@ -242,7 +240,7 @@ def test_data_survives_a_falsely_acknowledged_put(
 ) -> None:
     # Members are trusted (docs/internals/COPIES.md), so the data survives on the quorum's other replicas.
     path = new_file(tmp_path, "f", 20)
-    fake.overrides["PUT"], fake.overrides["PUTS"] = fakes.fake_put, fakes.fake_puts
+    fake.overrides["PUTBLOCKS"] = fakes.fake_put
     receipt = cluster[0].json("store", str(path))[0]
     assert "fake" in receipt["nodes"]
     assert not fake.blocks

@@ -14,7 +14,7 @@ import pytest
 from devtools.harness.cluster import Cluster
 from devtools.harness.processes import peak_mib, reset_peak
 from p2pfs import Client
-from p2pfs.gateway.api.json_body import MAX_BYTES
+from p2pfs.gateway.api.route_types import MAX_BYTES
 from p2pfs.gateway.ipfs import html_pages
 from p2pfs.gateway.share.folders import ROWS_PER_PAGE
 from tests.cluster.http.files_client import Files, tar_of, unpacked

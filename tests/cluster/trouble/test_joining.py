@@ -173,6 +173,12 @@ def test_options_are_checked_before_the_token_is_used(first: Node, tmp_path: Pat
     assert succeeded(new_node(tmp_path, "b").make("join", token))
 
 
+def test_a_machine_that_is_often_off_joins_as_part_time(first: Node, tmp_path: Path) -> None:
+    joining = new_node(tmp_path, "b")
+    assert succeeded(joining.make("join", "--part-time", invite(first)))
+    assert "\nalways_on = no\n" in next(tmp_path.rglob("node.ini")).read_text()
+
+
 def test_unreachable_inviter_exits_with_7(tmp_path: Path) -> None:
     token = format_token(parse_token(_any_token())._replace(address=f"127.0.0.1:{free_port()}"))
     done = new_node(tmp_path, "b").make("join", token)

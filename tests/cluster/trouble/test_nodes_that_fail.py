@@ -27,13 +27,12 @@ FAILING_START = """
 import p2pfs.patched, os, sys
 from p2pfs import daemon
 from p2pfs.node.node import Node
-from p2pfs.setup import command
 
 def start(node):
     raise OSError(code := int(sys.argv[1]), os.strerror(code))
 
 Node.start = start
-sys.exit(command.main(sys.argv[2:], daemon.USAGE, daemon.main))
+sys.exit(daemon.main(sys.argv[2:]))
 """
 """Runs `p2pfs-node`, whose start fails with the errno in the first argument."""
 

@@ -17,7 +17,7 @@ from devtools.harness.cluster import Cluster
 from devtools.harness.key_clients import VERSIONED, KeyClients
 from devtools.harness.s3 import S3Client, S3Response
 from p2pfs import Client
-from p2pfs.buckets.turns import MAX_WAIT_S
+from p2pfs.buckets.fair_commits import MAX_WAIT_S
 
 T = TypeVar("T")
 LOCKABLE = {"x-amz-bucket-object-lock-enabled": "true"}

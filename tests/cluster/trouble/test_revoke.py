@@ -13,7 +13,10 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, wait_until
 from p2pfs import Client, errors
-from p2pfs.cluster.swim.member import Member, gossip_to_wire
+from p2pfs.cluster.revoked_file import load_revoked
+from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.swim.revocation import Revocations
+from p2pfs.cluster.verbs import Table
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.net import tls
 from p2pfs.net.client_connection import Connection, connect
@@ -100,9 +103,10 @@ def test_a_revoked_node_gets_nothing_and_the_others_go_on(tmp_path: Path) -> Non
             mine = Member(row["id"], "node-c", (c.address,), incarnation=int(time.time() * 1000) + 10**6)
             requests: list[tuple[str, tuple[object, ...], bytes | None]] = [
                 ("HELLO", (wire.VERSION, row["id"], "0" * 16, 0), None),
-                ("PING", (), wire.dump_json(gossip_to_wire(mine, []))),
-                ("MEMBERS", (), wire.dump_json(gossip_to_wire(mine, []))),
+                ("PING", (), Table(mine, []).to_body()),
+                ("MEMBERS", (), Table(mine, []).to_body()),
                 ("GET", (BLOCK,), None), ("PUT", (BLOCK,), b"hi"), ("STATUS", (), None),
+                ("GETBLOCKS", ("search",), f"{BLOCK} 2".encode()),
             ]
             for node in (a, b):
                 assert is_refused(c, node)
@@ -122,7 +126,9 @@ def test_a_revoked_node_gets_nothing_and_the_others_go_on(tmp_path: Path) -> Non
         # The revocation is durable: restarting either side does not readmit the node.
         for node in (a, c):
             node.kill()
-            node.start()
+            # The answer to a probe that was under way may have told it, and then it refuses to start.
+            if node is a or row["id"] not in Revocations(load_revoked(c.data_dir)):
+                node.start()
         assert is_refused(c, a)
         assert is_refused(c, b)
         wait_until(lambda: a.states() == {"node-a": "alive", "node-b": "alive"}, 60, "node-a and node-b")

@@ -29,13 +29,14 @@ BAD = "too-short-for-a-secret-" + secrets.token_hex(2)
 CRASHES = """
 import p2pfs.patched, runpy, sys
 sys.argv = sys.argv[2:]
-from p2pfs.node.handlers import verb_table as handlers
+from p2pfs.pins.resolve_ref import Resolver
 
-def crash(services, session, line):
-    secret = services.config.secrets[0]
-    raise ZeroDivisionError(f"{secret} {secret!r} {services.config} {vars(services)} {vars(services.identity)}")
+def crash(resolver, ref):
+    (node,) = (it.cell_contents for it in resolver.config.__closure__)
+    secret = node.config.secrets[0]
+    raise ZeroDivisionError(f"{secret} {secret!r} {node.config} {vars(node)} {vars(node.identity)} {resolver}")
 
-handlers.HANDLERS["STAT"] = crash
+Resolver.find_plain = crash
 runpy.run_path(sys.argv[0], run_name="__main__")
 """
 

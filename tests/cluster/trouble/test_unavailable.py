@@ -42,8 +42,8 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SimpleNamespace]:
         make_key(node.control)
         (sites := Sites(node)).make("docs", INDEX, "index.html")
         links = {it: urlsplit(node.json("share", it)[0]["url"]).path for it in ("small.bin", "tree", OBJECTS[0])}
-        voters = wait_until(lambda: len(it := client.status().ledger.voters) == 3 and it, 60, "three vote")
-        other, *absent = sorted(others, key=lambda it: it.name in voters)  # so that buckets have no majority
+        wait_until(lambda: len(client.status().ledger.voters) == 5, 60, "all vote")
+        other, *absent = others  # so that buckets have no majority
         for it in (node, other):
             it.stop()
             for copy in block_copies(it.data_dir):

@@ -115,7 +115,7 @@ def test_client_writes_only_its_output(node: Node, tmp_path: Path) -> None:
         )
         return written(trace, here)
 
-    assert writes("store", "file") == set()
+    assert {path.parent for path in writes("store", "file")} == {Path(os.environ["XDG_CACHE_HOME"], "p2pfs", "known")}
     assert writes("cat", "file") == set()
     assert writes("ls") == set()
     assert writes("id", "file") == set()

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import json
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from p2pfs import errors, green
 from p2pfs.catalog.pins import Pin
 from p2pfs.content import progress
+from p2pfs.conversion.handlers import Marking
+from p2pfs.conversion.verbs import Raised, RaiseRequest
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.node.handlers.content.change_redundancy import raise_replicas
 from tests.green.world import gc_roots_of
 
 ROOT = CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
@@ -25,19 +27,16 @@ class RaiseHarness:
     def __init__(self) -> None:
         self.parts: list[dict[str, Any]] = []
         self.published: list[Pin] = []
-        self.reply: bytes = b""
+        self.reply = None
         pages = {None: PINS[:1], PINS[0]: PINS[1:2], PINS[1]: PINS[2:], PINS[2]: []}
         catalog = SimpleNamespace(
             pins=lambda after, most: pages[after], counts=lambda: SimpleNamespace(live=3), stamped=lambda *key: []
         )
-        self.services = SimpleNamespace(
-            config=SimpleNamespace(cluster=SimpleNamespace(replicas=2)),
-            cluster=SimpleNamespace(id="me"),
-            replicated_catalog=SimpleNamespace(
-                catalog=catalog, run=lambda call, *args: call(*args), publish=self.publish
-            ),
+        self.marking = Mock(
+            config=lambda: SimpleNamespace(cluster=SimpleNamespace(replicas=2)), cluster=SimpleNamespace(id="me"),
+            catalog=SimpleNamespace(catalog=catalog, run=lambda call, *args: call(*args), publish=self.publish),
         )
-        self.services.gc_roots = gc_roots_of(self.services.replicated_catalog)
+        self.marking.pin_pages = lambda ref: gc_roots_of(self.marking.catalog).pinned(1)
 
     def publish(self, pins: list[Pin], retries: bool) -> None:
         green.sleep(0.05)
@@ -47,9 +46,8 @@ class RaiseHarness:
         self.parts.append(json.loads(body))
 
     def raise_all(self) -> None:
-        session = SimpleNamespace(body=lambda: b"{}", part=self.part, reply=lambda body: setattr(self, "reply", body))
-        session.is_paused = bool
-        raise_replicas(cast(Any, self.services), cast(Any, session), cast(Any, None))
+        session = SimpleNamespace(part=self.part, is_paused=bool)
+        self.reply = Marking.raise_replicas(self.marking, session, RaiseRequest())
 
 
 @pytest.fixture
@@ -60,7 +58,7 @@ def site(monkeypatch: pytest.MonkeyPatch) -> RaiseHarness:
 
 def test_reports_progress(site: RaiseHarness) -> None:
     site.raise_all()
-    assert json.loads(site.reply) == {"pins": 3, "replicas": 2}
+    assert site.reply == Raised(pins=3, replicas=2)
     assert {part["phase"] for part in site.parts} == {"raise"}
     assert {0, 1, 2} <= {part["done"] for part in site.parts}
 

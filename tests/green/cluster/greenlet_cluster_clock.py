@@ -87,7 +87,8 @@ def test_pins_and_tombstones_wait_for_a_confirmed_time(machine: FakeTime, tmp_pa
     cluster = ScriptedCluster(1).cluster
     clock = ClusterClock(cluster, None, no_space)
     replicated_catalog = ReplicatedCatalog(
-        Catalog(tmp_path / "catalog.sqlite"), cluster, tmp_path / "catalog.jsonl", clock, no_tail()
+        Catalog(tmp_path / "catalog.sqlite"), cluster, tmp_path / "catalog.jsonl", clock, no_tail(),
+        lambda pins: None, lambda: None, lambda records: None,
     )
     anti_entropy = AntiEntropy(replicated_catalog, cluster, tmp_path, 30.0)
     pin = Pin(CID(RAW, multihash(SHA2_256, b"")), "", 1, None, 1, 1, 1, replicated_catalog.stamp(), "me")

@@ -12,11 +12,12 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.handshake import Caller
-from p2pfs.cluster.peer_client import PeerClient
+from p2pfs.cluster.peer_client import Caller, PeerClient
 from p2pfs.cluster.peer_registry import Peers
 from p2pfs.cluster.swim.member import Member
-from p2pfs.cluster.swim.membership import Membership, SwimTiming
+from p2pfs.cluster.swim.membership import Membership
+from p2pfs.cluster.swim.table import SwimTiming
+from p2pfs.config.options import RepairSection
 from p2pfs.ledger.raft_membership import RaftCluster
 from p2pfs.repair.garbage_collection import GarbageCollector
 from tests.green.world import ScriptedCluster
@@ -41,7 +42,7 @@ def no_connection() -> ssl.SSLContext:
 
 def cluster_of_one(has_seeds: bool) -> Cluster:
     membership = Membership(Member("me", "me", ("127.0.0.1:1",)), SwimTiming(), random.Random(1))
-    return Cluster(membership, Peers(Caller("me", "me", "0"), no_connection), 600.0, has_seeds)
+    return Cluster(membership, Peers(Caller("me", "me", "0"), no_connection), RepairSection, has_seeds)
 
 
 def gc_blocker(cluster: Cluster) -> str:
@@ -68,7 +69,7 @@ def test_no_ledger_is_created_before_the_others_are_met(has_seeds: bool, expecte
     cluster.expected_size = expected
     raft_node = SimpleNamespace(cluster=cluster, raft=SimpleNamespace(voters=()))
     with pytest.raises(errors.Unready, match=reason):
-        RaftCluster(cast(Any, raft_node), 600.0).ensure_ledger()
+        RaftCluster(cast(Any, raft_node), cast(Any, SimpleNamespace(find=set))).ensure_ledger()
 
 
 def test_forgetting_last_peer_lowers_quorum() -> None:

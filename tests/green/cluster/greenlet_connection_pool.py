@@ -9,8 +9,7 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.cluster.connection_pool import ConnectionPool
-from p2pfs.cluster.handshake import Caller
-from p2pfs.cluster.peer_client import PeerClient
+from p2pfs.cluster.peer_client import Caller, PeerClient
 from p2pfs.cluster.swim.member import Member
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.framed_socket import Stream
@@ -187,7 +186,7 @@ def test_partly_read_connection_is_not_reused() -> None:
     far = ScriptedPool(b"PART 2\r\n[]OK 0\r\nOK 2\r\n{}")
 
     def use(connection: Connection, is_reused: bool) -> None:
-        assert next(connection.stream("BUCKET", 1, body=b"")) == b"[]"
+        assert next(connection.stream("DIFFPINS", 1, body=b"")) == b"[]"
         raise errors.TooBig("more than we take")
 
     for number in range(2):
@@ -204,7 +203,7 @@ def test_fully_read_connection_is_reused(answer: bytes) -> None:
     far = ScriptedPool(answer + b"OK 2\r\n{}")
 
     def use(connection: Connection, is_reused: bool) -> None:
-        list(connection.stream("BUCKET", 1, body=b""))
+        list(connection.stream("DIFFPINS", 1, body=b""))
         raise errors.NotFound("nothing of use in it")
 
     with pytest.raises(errors.NotFound):

@@ -20,7 +20,7 @@ def test_a_failed_count_does_not_make_the_member_avoided(refusal: type[errors.P2
         raise refusal("it fails")
 
     peer = PeerClient(Member("n", "n", ()), cast(Any, None), refuse, green.Group("test"))
-    connection, cids = SimpleNamespace(request=refuse), [CID(RAW, multihash(SHA2_256, b"block"))]
+    connection, cids = SimpleNamespace(call=refuse), [CID(RAW, multihash(SHA2_256, b"block"))]
     peer._pools["bulk"] = cast(Any, SimpleNamespace(use=lambda use, wait_s, is_fresh: use(connection, not is_fresh)))
     with pytest.raises(refusal):
         peer.count_copies(cids)

@@ -17,11 +17,13 @@ from p2pfs.cluster import hlc
 from p2pfs.cluster import seeds as members_seeds
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.gossip import CONCURRENT_CHECKS, MERGE_BATCH, Gossip
-from p2pfs.cluster.handshake import Caller
+from p2pfs.cluster.peer_client import Caller
 from p2pfs.cluster.peer_registry import Peers
-from p2pfs.cluster.swim.member import MAX_BROADCASTS, MAX_INCARNATION, MAX_ROWS, Member, gossip_to_wire
-from p2pfs.cluster.swim.membership import Membership, SwimTiming
-from p2pfs.node.handlers.peers import membership
+from p2pfs.cluster.swim.member import MAX_BROADCASTS, MAX_INCARNATION, MAX_ROWS, Member
+from p2pfs.cluster.swim.membership import Membership
+from p2pfs.cluster.swim.table import SwimTiming
+from p2pfs.cluster.verbs import PING, Table, Target
+from p2pfs.config.options import RepairSection
 from p2pfs.protocol import wire
 
 
@@ -37,15 +39,15 @@ def member(number: int) -> Member:
 def gossip() -> Iterator[Gossip]:
     membership = Membership(member(0), SwimTiming(), random.Random(1))
     made = Gossip(
-        Cluster(membership, Peers(Caller("gossip-0", "me", "0" * 16), no_connection), 600.0), (), lambda changes: None,
-        cast(Any, None), lambda: None,
+        Cluster(membership, Peers(Caller("gossip-0", "me", "0" * 16), no_connection), RepairSection), (),
+        lambda changes: None, cast(Any, None), lambda: None,
     )
     yield made
     made.stop()
 
 
-def message(sender: Member, *rows: Member) -> bytes:
-    return wire.dump_json(gossip_to_wire(sender, rows))
+def message(sender: Member, *rows: Member) -> Table:
+    return Table(sender, list(rows))
 
 
 def test_merging_full_table_yields_to_event_loop(gossip: Gossip) -> None:
@@ -75,8 +77,8 @@ def test_forged_sender_is_rejected(gossip: Gossip) -> None:
 def test_ping_row_limit(gossip: Gossip) -> None:
     rows = [member(number) for number in range(2, MAX_BROADCASTS + 3)]
     with pytest.raises(errors.ProtocolError, match=f"at most {MAX_BROADCASTS} rows"):
-        gossip.receive(message(member(1), *rows), "gossip-1")
-    gossip.receive(message(member(1), *rows[:-1]), "gossip-1")
+        wire.decode_request(PING, (), message(member(1), *rows).to_body())
+    gossip.receive(wire.decode_request(PING, (), message(member(1), *rows[:-1]).to_body()), "gossip-1")
 
 
 def test_future_incarnation_is_ignored(gossip: Gossip, caplog: pytest.LogCaptureFixture) -> None:
@@ -108,12 +110,9 @@ def test_pingreq_reports_target_errors_as_not_found(
     def ping(peer: object, timeout_s: float) -> float:
         raise fault("rubbish")
 
-    services = SimpleNamespace(
-        cluster=SimpleNamespace(peer=lambda id: id, membership=SimpleNamespace(probe_timeout_s=1.0)),
-        gossip=SimpleNamespace(ping=ping),
-    )
+    cluster = SimpleNamespace(peer=lambda id: id, membership=SimpleNamespace(probe_timeout_s=1.0))
     with pytest.raises(errors.NotFound, match="no answer: rubbish"):
-        membership.pingreq(cast(Any, services), cast(Any, None), cast(Any, SimpleNamespace(args=("n1",))))
+        Gossip._probe_for_caller(cast(Any, SimpleNamespace(cluster=cluster, ping=ping)), cast(Any, None), Target("n1"))
 
 
 def test_only_hung_helper_counts_against_local_health(
@@ -141,7 +140,7 @@ def test_a_seed_that_answers_is_found_behind_many_that_are_silent(
         if address.startswith("silent"):
             green.sleep(3.0)
             raise errors.Unreachable("its name has no answer")
-        connection = SimpleNamespace(request=lambda verb, body: b"news", close=lambda: None)
+        connection = SimpleNamespace(call=lambda verb, table: b"news", close=lambda: None)
         return connection, SimpleNamespace(id="other")
 
     monkeypatch.setattr(gossip.cluster.peers, "dial", dial)
@@ -149,7 +148,7 @@ def test_a_seed_that_answers_is_found_behind_many_that_are_silent(
     seeds = (*(f"silent-{number}:1" for number in range(10)), "127.0.0.1:99")
     discovery = members_seeds.SeedDiscovery(gossip.cluster, seeds, lambda: b"", lambda body, id: received.append(id))  # type: ignore[arg-type, return-value]
     started = time.monotonic()
-    assert discovery.discover() == members_seeds.RETRY_S
+    assert discovery.discover() == green.Idle(max_s=members_seeds.RETRY_S)
     assert received == ["other"] and time.monotonic() - started < 2
 
 
@@ -182,7 +181,7 @@ def test_only_unmet_seeds_are_retried_in_a_complete_cluster(gossip: Gossip, monk
             raise errors.Unreachable("not started yet")
         return SimpleNamespace(id="other")
 
-    connection = SimpleNamespace(request=lambda verb, body: b"", close=lambda: None)
+    connection = SimpleNamespace(call=lambda verb, table: b"", close=lambda: None)
     monkeypatch.setattr(gossip.cluster.peers, "identify", identify)
     monkeypatch.setattr(gossip.cluster.peers, "dial", lambda address: (connection, SimpleNamespace(id="other")))
     monkeypatch.setattr(gossip.cluster, "live_peers", lambda: ["partner"])

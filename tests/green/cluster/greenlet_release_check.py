@@ -6,9 +6,9 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.cluster import release_check
-from p2pfs.cluster.handshake import Hello
 from p2pfs.cluster.release_check import ReleaseCheck
 from p2pfs.cluster.swim.member import Member
+from p2pfs.protocol.hello import Hello
 
 
 class Site:

@@ -15,14 +15,14 @@ from p2pfs import errors, green
 from p2pfs.content import concurrent_uploads
 from p2pfs.content.concurrent_uploads import ConcurrentUploads, Md5Queue
 from p2pfs.disks.local_store import LocalStore
-from p2pfs.formats.ipld import lanes
+from p2pfs.formats.ipld import multibuffer_hashes
 from tests.contract.memory_store import MemoryStore
 
 
 @pytest.fixture
 def local(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalStore]:
-    monkeypatch.setattr(lanes, "is_available", lambda: True)
-    with closing(LocalStore(MemoryStore(), 4)) as local:
+    monkeypatch.setattr(multibuffer_hashes, "is_available", lambda: True)
+    with closing(LocalStore(MemoryStore(), 4, lambda block: None)) as local:
         yield local
 
 
@@ -54,8 +54,9 @@ def test_others_share_a_job_and_stay_right_if_its_upload_is_killed(local: LocalS
         assert may_end.wait(30)
         together(updates)
 
-    widths, together, may_end, uploads = [], lanes.Md5.update_together, threading.Event(), ConcurrentUploads()
-    monkeypatch.setattr(lanes.Md5, "update_together", update)
+    together = multibuffer_hashes.Md5.update_together
+    widths, may_end, uploads = [], threading.Event(), ConcurrentUploads()
+    monkeypatch.setattr(multibuffer_hashes.Md5, "update_together", update)
     queues, group = [Md5Queue(local, uploads) for _ in range(3)], green.Group("test")
     for number, queue in enumerate(queues):
         queue.add([memoryview(bytes([number]) * 100)] * (3 - number))

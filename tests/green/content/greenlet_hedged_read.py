@@ -13,7 +13,7 @@ from p2pfs.content import hedged_read
 from p2pfs.disks.buffers import BufferPool
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
-from p2pfs.net.framed_socket import TimeLimits
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol.wire import MAX_BLOCK
 from tests.green.world import ScriptedCluster, ScriptedPeer, block_owned_by_others
 

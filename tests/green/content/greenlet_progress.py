@@ -34,3 +34,13 @@ def test_a_paused_local_transfer_repeats_itself_only_as_a_sign_of_life(monkeypat
         assert count_parts() >= 5
         state.is_paused = True
         assert count_parts() >= 5
+
+
+def test_all_messages_that_are_due_are_sent_at_once(monkeypatch):
+    monkeypatch.setattr(progress, "PROGRESS_S", 0.001)
+    parts = []
+    session = SimpleNamespace(part=parts.append, is_paused=lambda: False)
+    with progress.report_progress(session, dict, print, lambda: [{"n": 1}, {"n": 2}]), green.deadline(20, "the test"):
+        while not parts:
+            green.sleep(0.001)
+    assert parts[:2] == [b'{"n":1}', b'{"n":2}']

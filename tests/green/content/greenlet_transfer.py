@@ -18,10 +18,7 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.content.ingest import Ingest
-from p2pfs.content.intake import BytesSource
-from p2pfs.content.leaf_ingest import FileIngest, add_descriptor, add_stream
-from p2pfs.content.reading import file_download
-from p2pfs.content.reading.file_download import FileDownload
+from p2pfs.content.leaf_ingest import FileIngest
 from p2pfs.content.reading.reader import Reader
 from p2pfs.content.replicate import MAX_HAVE_MISSES
 from p2pfs.content.upload import Uploads
@@ -31,6 +28,10 @@ from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.import_profile import Profile
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.formats.redundancy import Redundancy
+from p2pfs.transfers import file_download
+from p2pfs.transfers.file_download import FileDownload, fetch_into
+from p2pfs.transfers.file_sources import add_descriptor, add_stream
+from p2pfs.transfers.intake import BytesSource
 from tests.green.trickle import Trickle
 from tests.green.world import ScriptedCluster, block_owned_by_others, ignore_token
 from tests.unit.formats.ipld.dags import BlockDict, add_file
@@ -169,10 +170,12 @@ def test_holes_are_neither_read_nor_fetched_and_stay_holes(
         opened.write(b"data")
     dense = add_file([sparse.read_bytes()], Profile(), BlockDict(), keeps=False)
     read: list[int] = []
-    preadv, take = os.preadv, Ingest.hash_leaf
+    preadv, take = os.preadv, Ingest.hash_and_store_leaf
     monkeypatch.setattr(os, "preadv", lambda fd, views, at: read.append(at) or preadv(fd, views, at))
     placed: list[int] = []
-    monkeypatch.setattr(Ingest, "hash_leaf", lambda self, data, at: placed.append(at[1]) or take(self, data, at))
+    monkeypatch.setattr(
+        Ingest, "hash_and_store_leaf", lambda self, data, at: placed.append(at[1]) or take(self, data, at)
+    )
     work = ingest(world, Profile())
     file = FileIngest(work, wants_sha256=True)
     with sparse.open("rb") as opened:
@@ -188,14 +191,14 @@ def test_holes_are_neither_read_nor_fetched_and_stay_holes(
     for is_again in (False, True):
         transfer = FileDownload()
         with back.open("r+b" if is_again else "w+b") as opened:
-            reader.fetch_into(link.cid, opened.fileno(), transfer)
+            fetch_into(reader, link.cid, opened.fileno(), transfer)
         assert transfer.bytes == 20 * MIB
         assert back.read_bytes() == sparse.read_bytes()
         assert back.stat().st_blocks * 512 <= MIB
     with back.open("r+b") as opened:  # an earlier download left other bytes where the hole is
         opened.write(b"x" * 2 * MIB)
         opened.flush()
-        reader.fetch_into(link.cid, opened.fileno(), FileDownload())
+        fetch_into(reader, link.cid, opened.fileno(), FileDownload())
     assert back.read_bytes() == sparse.read_bytes()
     reader.close()
 
@@ -206,7 +209,7 @@ def test_bucket_stores_share_have_statistics(world: ScriptedCluster, is_shared: 
         replicas=2, parity="off", write_quorum=2, chunker="fixed-1MiB", hash="sha2-256", gc_grace=3600
     )
     uploads = Uploads(
-        SimpleNamespace(quorum=int, cap_replicas=int), world.replicator, SimpleNamespace(here=world), None,
+        SimpleNamespace(quorum=int, cap_replicas=int, life=0), world.replicator, SimpleNamespace(here=world), None,
         world.buffers, lambda: SimpleNamespace(cluster=settings, storage=settings), int, float,
     )
     for _ in range(MAX_HAVE_MISSES * len(world.peers)):  # each block goes to at least one peer
@@ -229,7 +232,7 @@ def fetched(world: ScriptedCluster, data: bytes, path: Path) -> bytes:
     work.join()
     work.close()
     with closing(Reader(world.local, world.fetcher, world.buffers, world.paced)) as reader, path.open("w+b") as opened:
-        reader.fetch_into(link.cid, opened.fileno(), FileDownload())
+        fetch_into(reader, link.cid, opened.fileno(), FileDownload())
     return path.read_bytes()
 
 

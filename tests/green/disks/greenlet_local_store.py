@@ -14,6 +14,7 @@ from p2pfs import errors, green
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.disks.set.disk_set import DiskSet
+from p2pfs.disks.set.disk_sleep import DiskSleep
 from p2pfs.disks.set.multi_store import MultiDiskStore
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.protocol import wire
@@ -43,7 +44,7 @@ class RecountHarness:
             begin()
 
         store._recount._sizes, store._space.begin_count = wait_for, begin_count
-        self.local = LocalStore(MultiDiskStore(DiskSet(str(folder), store, "me")), THREADS)
+        self.local = LocalStore(MultiDiskStore(DiskSet(str(folder), store, "me")), THREADS, lambda block: None)
         self.group = green.Group("puts")
         self.stored = 0
 
@@ -98,7 +99,7 @@ def test_a_node_that_stops_does_not_wait_for_the_count(site: RecountHarness, cap
     assert site.local.store.needs_recount, "and the next start counts again"
     caplog.clear()
     cluster: Any = SimpleNamespace(has_disk_fault=False)
-    assert BlockCounter(site.local, cluster, cast(Any, None))._recount() > 0
+    assert BlockCounter(site.local, cluster, cast(Any, None), DiskSleep())._recount() > 0
     assert caplog.text == "", "nothing is wrong"
 
 

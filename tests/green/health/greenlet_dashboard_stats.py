@@ -4,19 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
-from typing import Any, cast
 
 import pytest
 
 from p2pfs import errors, green
+from p2pfs.admin.status import StatusHandlers
 from p2pfs.cluster import cluster_view
 from p2pfs.formats.placement import SHARDS
-from p2pfs.health import dashboard_stats
-from p2pfs.health.dashboard_stats import TrafficSample
-from p2pfs.node.handlers.admin import status
+from p2pfs.health.console_verbs import Traffic, TrafficSample
+from p2pfs.net.handler_session import handlers_of
 from p2pfs.protocol import wire
-from p2pfs.repair.audit.shard_states import HEALTHY, UNKNOWN
-from tests.green.world import ScriptedCluster
+from p2pfs.repair.audit.audit_counts import HEALTHY, UNKNOWN
+from tests.green.world import ScriptedCluster, scripted
 
 LOCAL_MAP = (HEALTHY * 2000).ljust(SHARDS, UNKNOWN)
 PEER_MAP = (HEALTHY * 1000).rjust(SHARDS, UNKNOWN)
@@ -31,18 +30,18 @@ class StatsHarness:
         self.monkeypatch = monkeypatch
 
     def script(self, id: str, respond: Callable[[], bytes]) -> None:
-        self.monkeypatch.setattr(self.world.peers[id], "call", lambda pool, use, wait_s: respond())
+        self.monkeypatch.setattr(self.world.peers[id], "call", scripted(respond))
 
     def request(self, verb: str, scope: str) -> bytes:
         replies: list[bytes] = []
-        services = cast(Any, SimpleNamespace(
-            cluster=self.world.cluster,
+        handlers = object.__new__(StatusHandlers)
+        vars(handlers).update(
+            cluster=self.world.cluster, parity=SimpleNamespace(policy_shortage=lambda unresponsive: None),
             audit=SimpleNamespace(diff=SimpleNamespace(shards=LOCAL_MAP), stripes=SimpleNamespace(counts_by_shard={})),
-            config=SimpleNamespace(cluster=SimpleNamespace(replicas=2, parity="off")),
             traffic=SimpleNamespace(samples=lambda: [TrafficSample(1, 1, 1, 1, 1)]),
-        ))
-        line = wire.parse_request(f"{verb} {scope}".encode())
-        getattr(status, verb.lower())(services, cast(Any, SimpleNamespace(reply=replies.append)), line)
+        )
+        session = SimpleNamespace(reply=replies.append, body=bytes)
+        handlers_of(handlers)[verb](session, wire.parse_request(f"{verb} {scope}".encode()))
         return replies[0]
 
 
@@ -72,10 +71,10 @@ def test_shards_of_unresponsive_member_are_unknown(site: StatsHarness, how: Call
 
 def test_traffic_of_all_is_added_up(site: StatsHarness) -> None:
     site.script(
-        "n0", lambda: dashboard_stats.traffic_to_wire([TrafficSample(5, 5, 5, 5, 5), TrafficSample(2, 2, 2, 2, 2)])
+        "n0", lambda: wire.encode_body(Traffic.of([TrafficSample(5, 5, 5, 5, 5), TrafficSample(2, 2, 2, 2, 2)]))
     )
     site.script("n1", refuse)
-    assert dashboard_stats.parse_traffic(site.request("TRAFFIC", "cluster")) == [
+    assert wire.decode_body(Traffic, site.request("TRAFFIC", "cluster")).samples() == [
         TrafficSample(5, 5, 5, 5, 5),
         TrafficSample(3, 3, 3, 3, 3),
     ]

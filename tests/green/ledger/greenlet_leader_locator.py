@@ -11,10 +11,12 @@ import pytest
 
 from p2pfs import green
 from p2pfs.ledger.leader_locator import DETOUR_AFTER_S, LeaderLocator
+from p2pfs.ledger.raft.log import AppliedState
+from p2pfs.ledger.verbs import LedgerState
 
-LEADER = {"voter": "a/1", "leader": "a/1", "level": [1]}
-RELAY = {"voter": "b/1", "leader": "a/1", "level": None, "can_relay": True}
-OLDER = {"voter": "c/1", "leader": "a/1", "level": None}
+LEADER = LedgerState("a/1", "a/1", False, False, AppliedState(1))
+RELAY = LedgerState("b/1", "a/1", False, True, None)
+OLDER = LedgerState("c/1", "a/1", False, False, None)
 
 
 @pytest.fixture
@@ -39,7 +41,7 @@ def new_locator(group: green.Group, query_all, known: str, detours: list[str]) -
     pytest.param("a/1", [], DETOUR_AFTER_S, {"b": RELAY}, {"a": LEADER}, [], id="leader is slow"),
     pytest.param("a/1", [], DETOUR_AFTER_S, {"b": RELAY}, {}, ["b"], id="cut off"),
     pytest.param("a/1", ["b"], DETOUR_AFTER_S, {"a": LEADER, "b": RELAY}, {}, [], id="link is back"),
-    pytest.param("a/1", ["b"], DETOUR_AFTER_S, {"b": RELAY | {"can_relay": False}}, {}, [], id="relay is cut off too"),
+    pytest.param("a/1", ["b"], DETOUR_AFTER_S, {"b": RELAY._replace(can_relay=False)}, {}, [], id="relay is cut off"),
 ])
 def test_detours(group, known: str, detours: list[str], waited_s: float, quick, slow, expected: list[str]) -> None:
     def query_all(members: list[str], request: object, timeout_s: float = 0) -> dict[str, Any]:

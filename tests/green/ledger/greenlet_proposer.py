@@ -74,14 +74,14 @@ def test_leader_with_a_rejected_certificate_is_unavailable() -> None:
     def call(pool: str, request: object) -> None:
         raise errors.IdentityRefused("certificate is not yet valid")
 
-    raft_node = SimpleNamespace(raft=FakeLeader(), group=green.Group("test"))
+    raft_node = SimpleNamespace(raft=FakeLeader(), group=green.Group("test"), cluster=SimpleNamespace(life=0))
     leader = SimpleNamespace(member=SimpleNamespace(id="b", name="node-b"), call=call)
     with pytest.raises(errors.Unready, match="node-b: certificate is not yet valid"):
         Proposer(cast(Any, raft_node), lambda: True, str)._forward([Txn(((ROW_KEY, "{}"),), ())], cast(Any, leader))
 
 
 def test_change_is_not_sent_on_a_connection_that_the_leader_has_closed() -> None:
-    closed = SimpleNamespace(can_read=lambda: True, close=lambda: None, request=lambda *args, body: pytest.fail("sent"))
+    closed = SimpleNamespace(can_read=lambda: True, close=lambda: None, call=lambda *args: pytest.fail("sent"))
     raft_node = SimpleNamespace(raft=FakeLeader(), group=green.Group("test"))
     leader = SimpleNamespace(member=SimpleNamespace(id="b", name="node-b"), call=lambda pool, request: request(closed))
     with pytest.raises(errors.Unready, match="node-b has closed"):
@@ -89,7 +89,7 @@ def test_change_is_not_sent_on_a_connection_that_the_leader_has_closed() -> None
 
 
 def test_change_that_a_former_leader_has_turned_down_may_be_retried() -> None:
-    def request(*args: object, body: bytes) -> bytes:
+    def request(*args: object) -> None:
         raise errors.Unready("the leader changed")
 
     def call(pool: str, use: Any) -> None:
@@ -97,8 +97,8 @@ def test_change_that_a_former_leader_has_turned_down_may_be_retried() -> None:
             use(connection)
         use(connection)
 
-    connection = SimpleNamespace(can_read=lambda: False, request=request)
-    raft_node = SimpleNamespace(raft=FakeLeader(), group=green.Group("test"))
+    connection = SimpleNamespace(can_read=lambda: False, call=request)
+    raft_node = SimpleNamespace(raft=FakeLeader(), group=green.Group("test"), cluster=SimpleNamespace(life=0))
     leader = SimpleNamespace(member=SimpleNamespace(id="b", name="node-b"), call=call)
     with pytest.raises(errors.Unready):
         Proposer(cast(Any, raft_node), lambda: True, str)._forward([Txn(((ROW_KEY, "{}"),), ())], cast(Any, leader))

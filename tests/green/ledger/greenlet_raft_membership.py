@@ -1,4 +1,4 @@
-"""Voter selection and lost voters. A new leader relies on existing voters even if they never sent it LEARN."""
+"""Voter selection and lost voters. A new leader relies on existing voters even if they never sent it CATCHUP."""
 
 from __future__ import annotations
 
@@ -11,12 +11,13 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.cluster.swim.member import Member
-from p2pfs.ledger.raft.log import Position
+from p2pfs.ledger.raft.leader import RaftTiming
+from p2pfs.ledger.raft.log import AppliedState, PersistentState, Position
 from p2pfs.ledger.raft.messages import AppendEntries
-from p2pfs.ledger.raft.state_machine import AppliedState, PersistentState, Raft, RaftTiming
+from p2pfs.ledger.raft.state_machine import Raft
 from p2pfs.ledger.raft.voter_selection import next_voters
-from p2pfs.ledger.raft_membership import RaftCluster, format_update
-from p2pfs.ledger.raft_node import LedgerUpdate
+from p2pfs.ledger.raft_membership import RaftCluster
+from p2pfs.ledger.verbs import LedgerUpdate
 
 VOTERS = ("a/1", "b/1", "c/1")
 
@@ -27,10 +28,13 @@ def make_raft_cluster(*members: str, voters: tuple[str, ...] = VOTERS, struck: s
     known = [SimpleNamespace(member=row, state_since=time.monotonic()) for row in rows]
     table = {row.id: row for row in rows} | {id: SimpleNamespace(state="left", is_reachable=False) for id in struck}
     membership = SimpleNamespace(known=lambda: known, get=table.get, revoked=set())
-    cluster = SimpleNamespace(id="a", members=lambda: rows, membership=membership, name_of=lambda id: f"node-{id}")
+    cluster = SimpleNamespace(
+        id="a", members=lambda: rows, membership=membership, name_of=lambda id: f"node-{id}",
+        out_after=lambda member: 600.0, is_optional=lambda member: False,
+    )
     raft = Raft("a/1", PersistentState(applied=AppliedState(voters=voters)), RaftTiming(), random.Random(1), 0.0)
     raft_node = SimpleNamespace(cluster=cluster, id="a/1", raft=raft, routes=[], group=green.Group("test"))
-    return RaftCluster(cast(Any, raft_node), 600.0)
+    return RaftCluster(cast(Any, raft_node), cast(Any, SimpleNamespace(find=set)))
 
 
 def test_voter_stays_without_sending_learn() -> None:
@@ -90,7 +94,7 @@ def test_learner_adopts_reported_leader() -> None:
     raft_cluster = make_raft_cluster("a", "b", "c", voters=("b/1", "c/1", "d/1"))
     raft_node = cast(Any, raft_cluster._raft_node)
     raft_node.raft.leader, raft_node.learn = "d/1", lambda *updates: None
-    response = format_update(LedgerUpdate(AppendEntries(0, Position(0, 0), (), 0, 0.0), leader="b/1"))
+    response = LedgerUpdate(AppendEntries(0, Position(0, 0), (), 0, 0.0), leader="b/1")
     raft_cluster.learn_from(
         cast(Any, SimpleNamespace(member=SimpleNamespace(id="c"), call=lambda pool, request: response))
     )

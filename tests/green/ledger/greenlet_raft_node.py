@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 
 from p2pfs.disks.datadir import prepare_data_dir
-from p2pfs.ledger.raft.state_machine import LogEntry, RaftStep
+from p2pfs.ledger.raft.effects import RaftStep
+from p2pfs.ledger.raft.log import LogEntry
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import Row, RowKey
 from p2pfs.ledger.storage.raft_storage import encode_command
-from p2pfs.ledger.storage.rules import Rules
+from p2pfs.ledger.storage.transaction_hooks import Rules
 from tests.green.world import ScriptedCluster, no_tail
 
 KEY = RowKey("parity", "bucket")
@@ -22,7 +23,8 @@ KEY = RowKey("parity", "bucket")
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[RaftNode]:
     prepare_data_dir(tmp_path / "data")
-    node = RaftNode(tmp_path / "data/ledger.sqlite", ScriptedCluster(1).cluster, no_tail(), Rules())
+    cluster = ScriptedCluster(1).cluster
+    node = RaftNode(tmp_path / "data/ledger.sqlite", cluster, no_tail(), Rules(), lambda *_: None, lambda _: None)
     yield node
     node.stop()
 

@@ -9,9 +9,12 @@ from typing import Any, cast
 import pytest
 
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.handshake import Caller
+from p2pfs.cluster.peer_client import Caller
 from p2pfs.cluster.peer_registry import Peers
-from p2pfs.cluster.swim.membership import Member, Membership, SwimTiming
+from p2pfs.cluster.swim.member import Member
+from p2pfs.cluster.swim.membership import Membership
+from p2pfs.cluster.swim.table import SwimTiming
+from p2pfs.config.options import RepairSection
 from p2pfs.disks.blocks.store_interface import BlockStat
 from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.repair import garbage_collection
@@ -47,7 +50,7 @@ def member(id: str, state: str = "alive") -> Member:
 def test_unconfirmed_member_blocks_gc() -> None:
     timing = SwimTiming(max_members=3)
     membership = Membership(member("me"), timing, random.Random(1))
-    cluster = Cluster(membership, Peers(Caller("me", "me", "0" * 16), cast(Any, None)), 600.0)
+    cluster = Cluster(membership, Peers(Caller("me", "me", "0" * 16), cast(Any, None)), RepairSection)
     replicated_catalog = SimpleNamespace(run=lambda *_: False, catalog=SimpleNamespace(lacks_records=None))
     collector = GarbageCollector(
         cast(Any, None), cluster, cast(Any, SimpleNamespace(replicated_catalog=replicated_catalog))

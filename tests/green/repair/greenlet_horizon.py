@@ -12,11 +12,12 @@ from p2pfs.config import load
 from p2pfs.disks import age_clock
 from p2pfs.repair import horizon
 from p2pfs.repair.audit.audit_schedule import AuditWork
-from p2pfs.repair.audit.backlog import Backlog
+from p2pfs.repair.audit.pending_changes import Backlog
 from p2pfs.repair.horizon import Horizon
-from tests.green.world import ScriptedCluster
+from tests.green.world import ScriptedCluster, scripted
 
 DAY_S = 86400.0
+WHOLE = {"lacks_records": False, "missing_shards": "0", "lost_shards": "0"}
 
 
 @pytest.fixture
@@ -25,9 +26,12 @@ def site(monkeypatch):
     with closing(ScriptedCluster(2)) as world:
         backlog, roots = Backlog(), SimpleNamespace(catch_up=lambda: None)
         site = SimpleNamespace(world=world, health={"relied_s": 0}, unsynced=[], schedule=backlog.schedule)
-        monkeypatch.setattr(world.peers["n0"], "call", lambda *_: json.dumps(site.health).encode())
+        monkeypatch.setattr(world.peers["n0"], "call", scripted(lambda: json.dumps(WHOLE | site.health).encode()))
+        anti_entropy = SimpleNamespace(
+            sync_all=lambda: {it.id: "fails" for it in site.unsynced}, has_pulled_since=lambda id, begin: False
+        )
         site.horizon = Horizon(
-            world.cluster, SimpleNamespace(pull_all=lambda: site.unsynced), roots,
+            world.cluster, anti_entropy, roots,
             SimpleNamespace(is_outdated=False, version=0), backlog, world.replicator, None, lambda: load(None, [], {}),
         )
         run_pass(site.schedule, AuditWork.WALK)

@@ -55,7 +55,7 @@ class ResyncHarness:
 
     def __init__(self, max_size: int | None = None) -> None:
         self.fetcher = FakeFetcher()
-        self.local = LocalStore(MemoryStore(max_size), 1)
+        self.local = LocalStore(MemoryStore(max_size), 1, lambda block: None)
         fetcher: Any = self.fetcher
         replicator: Any = None
         buffers = BufferPool("test", 4 * wire.MAX_BLOCK)
@@ -169,7 +169,7 @@ def test_full_disk_skips_replicated_block() -> None:
 def test_full_disk_forwards_block_of_draining_member() -> None:
     site = ResyncHarness(max_size=len(DATA) - 1)
     site.resync._is_staying = lambda id: id != "b"
-    site.resync._replicator = SimpleNamespace(put=lambda *_: Replicas(("c", "d"), is_new=True))  # type: ignore[assignment]
+    site.resync._replicator = SimpleNamespace(put=lambda *_, spared: Replicas(("c", "d"), is_new=True))  # type: ignore[assignment]
     try:
         site.compare()
         site.wait(lambda: site.resync.queue.displaced == Amount(1, len(DATA)))
@@ -183,7 +183,7 @@ def test_full_cluster_backs_off(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(resync, "RETRY_S", 1000.0)
     site = ResyncHarness(max_size=len(DATA) - 1)
     site.fetcher.holding = {"b"}
-    site.resync._replicator = SimpleNamespace(put=lambda *_: Replicas(("b",), is_new=False))  # type: ignore[assignment]
+    site.resync._replicator = SimpleNamespace(put=lambda *_, spared: Replicas(("b",), is_new=False))  # type: ignore[assignment]
     try:
         for _ in range(5):
             site.compare()

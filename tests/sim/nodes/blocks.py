@@ -8,7 +8,7 @@ from devtools.sim.cluster import DAY_S
 from p2pfs.disks import layout
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.index.block_index import Entry
-from p2pfs.disks.index.places import Packed
+from p2pfs.disks.index.pack_locations import Packed
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
 
@@ -21,7 +21,7 @@ def make_old(*machines):
     """Date all blocks back by twice the grace period, so that their age does not protect them."""
     old_ns = time.time_ns() - int(2 * DAY_S * 1e9)
     for machine in machines:
-        store = machine.services.disk_manager.disks.sole if machine.is_running else DiskStore(machine.system.path)
+        store = machine.engine.disk_manager.disks.sole if machine.is_running else DiskStore(machine.system.path)
         index = store.index
         for block in machine.system.blocks:
             if place := index.place(block):

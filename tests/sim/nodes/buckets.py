@@ -4,7 +4,9 @@ import contextlib
 
 from devtools.sim.cluster import until
 from devtools.sim.gate import Gate
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.ledger.raft.voter_selection import target_voter_count
 from p2pfs.ledger.rows import Row, RowKey, Txn
 from tests.sim.nodes.clusters import await_healthy, boot, gauge, restart, start, stop
 
@@ -17,7 +19,7 @@ def with_bucket(folder, disks, objects=0, **options):
     cluster.create_bucket("bkt")
     for number in range(objects):
         put(cluster[0], f"key{number}", body(number))
-    await_healthy(*cluster, voters=min(3, len(disks)))
+    await_healthy(*cluster, voters=target_voter_count(len(disks)))
     return cluster
 
 
@@ -47,7 +49,11 @@ def has_objects(machine, count):
 
 def rows(machine, kind, bucket=""):
     with NodeClient(str(machine.control)) as client:
-        return [Row.from_wire(list(it)) for it in client.ledger.rows(after=RowKey(kind, bucket, "", -(2**63)))["rows"]]
+        return [
+            Row.from_wire(list(it)) for it in client.ledger.rows(
+                RowQuery(after=RowKey(kind, bucket, "", -(2**63)))
+            ).rows
+        ]
 
 
 def change(machine, *written):
@@ -98,7 +104,7 @@ def prepare_fork(cluster):
 @contextlib.contextmanager
 def without_rows(machine):
     """Have a node walk while it waits for a new copy of the ledger."""
-    raft_node = machine.services.ledger.raft_node
+    raft_node = machine.engine.ledger.raft_node
     until(lambda: raft_node.applied.seq, "it has a ledger to discard")
     with Gate(raft_node, "_install_chunk") as installing:
         machine.call(raft_node.refetch)

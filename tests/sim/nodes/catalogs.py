@@ -25,7 +25,7 @@ def apart(cluster, *side):
     """Like `Cluster.partition`, but waits until the nodes have noticed its beginning and its end."""
     def has_noticed(machine):
         others = {it.name for it in cluster if (it in side) != (machine in side)}
-        return not any(it.is_reachable and it.name in others for it in machine.services.cluster.members())
+        return not any(it.is_reachable and it.name in others for it in machine.engine.cluster.members())
 
     with cluster.partition(side):
         until(lambda: all(map(has_noticed, cluster)), "the sides take each other for dead")
@@ -41,17 +41,17 @@ def record(name, ahead_s=0, content=b"x", **fields):
 
 def plant(machine, records):
     """Give records to one node, which tells no other."""
-    machine.call(lambda: machine.services.replicated_catalog.merge(records))
+    machine.call(lambda: machine.engine.catalog.merge(records))
 
 
 def catalog_of(machine):
-    return machine.services.replicated_catalog.catalog
+    return machine.engine.catalog.catalog
 
 
 def compare(machine, other, may_skip=False):
     """Return why the comparison has failed, or an empty string."""
-    (peer,) = (it for it in machine.services.cluster.live_peers() if it.member.name == other.name)
-    return machine.call(lambda: machine.services.anti_entropy._try_sync(peer, may_skip=may_skip))
+    (peer,) = (it for it in machine.engine.cluster.live_peers() if it.member.name == other.name)
+    return machine.call(lambda: machine.engine.anti_entropy._try_sync(peer, may_skip=may_skip))
 
 
 def agreed_names(cluster):
@@ -65,8 +65,8 @@ def agreed_names(cluster):
 
 def purge(*machines):
     """Return how many tombstones of over 90 days each node has purged."""
-    until(lambda: all(it.services.clock.confirmed_ms() for it in machines), "the time is confirmed")
-    return [it.call(lambda it=it: it.services.anti_entropy.purge(90 * DAY_S)) for it in machines]
+    until(lambda: all(it.engine.clock.confirmed_ms() for it in machines), "the time is confirmed")
+    return [it.call(lambda it=it: it.engine.anti_entropy.purge(90 * DAY_S)) for it in machines]
 
 
 def hide_oldest_of_three_pins(machine):
@@ -81,5 +81,5 @@ def hide_oldest_of_three_pins(machine):
             file.write(b"\2")
         db.execute("PRAGMA shrink_memory")
 
-    catalog = machine.services.replicated_catalog
+    catalog = machine.engine.catalog
     machine.call(lambda: catalog.run(flip))

@@ -56,7 +56,7 @@ def leaves(count):
 
 def leaf_on(*machines):
     """Return a small content whose first owners are these machines."""
-    ids, order = tuple(it.services.cluster.id for it in machines), machines[0].services.cluster.order
+    ids, order = tuple(it.engine.cluster.id for it in machines), machines[0].engine.cluster.order
     return next(it for it in iter(lambda: os.urandom(999), None) if order(shard_of(block_of(it)))[: len(ids)] == ids)
 
 
@@ -128,7 +128,7 @@ def stored(cluster):
 
 def planned(cluster, cid, replicas=2):
     """Return the `layout` that a file should have, in the view of the first machine."""
-    view, (root, *rest) = cluster[0].services.cluster, blocks_of(cluster, cid)
+    view, (root, *rest) = cluster[0].engine.cluster, blocks_of(cluster, cid)
     name_of = {it.id: it.name for it in view.members()}
     owned = {(name_of[id], it) for it in rest for id in view.placement.owners(shard_of(it), replicas)}
     return owned | {(it.name, root) for it in cluster}
@@ -149,10 +149,10 @@ def state(observer, machine):
 
 
 def kill(cluster, *machines):
-    """Return once all others take these machines for dead."""
+    """Return once all others take these machines for dead, or for away."""
     for machine in machines:
         machine.crash()
-    until(lambda: all(state(it, dead) == "dead" for it in cluster.running for dead in machines), "they count as dead")
+    until(lambda: all(state(it, off) in ("dead", "away") for it in cluster.running for off in machines), "they are off")
 
 
 def audit_all(cluster):

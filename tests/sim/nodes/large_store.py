@@ -44,7 +44,7 @@ def large_store(folder, disks, **options):
     ):
         count(target, method, "index rows", len)
     cluster = with_bucket(folder, disks, objects=1, **options)
-    until(lambda: all(it.services.audit.live_set.is_indexed for it in cluster), "the live sets are indexed")
+    until(lambda: all(it.engine.audit.live_set.is_indexed for it in cluster), "the live sets are indexed")
     gevent.sleep(6)
     work.clear()
     return cluster, work
@@ -55,4 +55,4 @@ def remove(machine, key):
 
 
 def begin_walk(machine):
-    machine.call(lambda: machine.services.audit.backlog.add(AuditWork.WALK))
+    machine.call(lambda: machine.engine.audit.backlog.add(AuditWork.WALK))

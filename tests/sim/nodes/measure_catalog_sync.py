@@ -8,7 +8,7 @@ import time
 
 from devtools.sim.histories import start_cluster
 from devtools.sim.runner import Run
-from p2pfs.catalog import snapshot
+from p2pfs.catalog import initial_sync
 from tests.sim.nodes.catalogs import catalog_of, compare, record
 
 
@@ -17,7 +17,7 @@ def measure(folder):
     pins = [record(f"some/folder/of-files/file-{it:07}.bin", content=b"%32d" % it) for it in range(int(sys.argv[1]))]
     catalog_of(source).load(pins)
     for machine, method, least in zip(others, ("snapshot", "anti-entropy"), (1, len(pins) + 1), strict=True):
-        machine.services.replicated_catalog.on_change, snapshot.MIN_RECORDS = None, least  # no audit follows
+        machine.engine.catalog._on_change, initial_sync.MIN_RECORDS = len, least  # no audit follows
         begin = time.process_time()
         assert not compare(machine, source) and catalog_of(machine).digests() == catalog_of(source).digests()
         sys.stderr.write(f"{method}: {time.process_time() - begin:.1f} s\n")

@@ -6,6 +6,7 @@ import sys
 import gevent
 import pytest
 
+from devtools.harness.all_verbs import send_raw
 from devtools.sim.cluster import until
 from p2pfs import errors
 from tests.sim.nodes.buckets import get, put, with_bucket
@@ -71,7 +72,7 @@ def test_it_refuses_while_a_disk_is_absent(folder):
     a.start()
     assert f"disk replace {bay} NEW" in accept(a, "--yes", code=REFUSED).err
     with a.client() as client, pytest.raises(errors.Refused, match="may have newer metadata"):
-        client._calls.query(client._deadline(), "ACCEPT", {"kinds": ["catalog", "ledger"]})
+        send_raw(client, "ACCEPT", body={"kinds": ["catalog", "ledger"]})
     assert verdict(a) == "at-risk" and a.s3("GET", "/bkt/key").status == 503
     a.insert(drive)
     until(lambda: accept(a, "--yes", code=None).code == 0, "the disk is back")

@@ -24,7 +24,7 @@ def filled(folder, disks, **options):
 
 
 def events(machine):
-    return [(it.kind, it.text) for it in reversed(machine.services.history.events)]
+    return [(it.kind, it.text) for it in reversed(machine.subjects.events.history.events)]
 
 
 def watch_claims(cluster, cids):
@@ -178,4 +178,4 @@ def test_a_loss_is_reported_again_once_a_returned_disk_has_been_tried(folder):
     gevent.sleep(30)
     a.insert(drive)
     gevent.sleep(30)
-    assert a.services.audit.passes.gaps and shown(a).startswith("lost")
+    assert a.engine.audit.passes.gaps and shown(a).startswith("lost")

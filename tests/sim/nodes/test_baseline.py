@@ -40,8 +40,8 @@ def await_baseline(cluster):
 
 
 def counts(cluster):
-    until(lambda: all(it.services.audit.is_current for it in cluster), "the counts are current")
-    return [(it.services.audit.diff.counts, it.services.audit.stripes.counts) for it in cluster]
+    until(lambda: all(it.engine.audit.is_current for it in cluster), "the counts are current")
+    return [(it.engine.audit.diff.counts, it.engine.audit.stripes.counts) for it in cluster]
 
 
 def assert_counts_are_true(cluster):
@@ -52,8 +52,8 @@ def assert_counts_are_true(cluster):
 
 
 def ranked(cluster):
-    order = cluster[0].services.cluster.order(SHARD)
-    return sorted(cluster, key=lambda it: order.index(it.services.cluster.id))
+    order = cluster[0].engine.cluster.order(SHARD)
+    return sorted(cluster, key=lambda it: order.index(it.engine.cluster.id))
 
 
 def copies(cluster, block):
@@ -120,7 +120,7 @@ def test_a_loss_is_repaired_although_all_crash_after_it_was_noticed(folder, disk
         for lost in before:
             delete([it for it in cluster.drives if lost in it.blocks][:1], lambda block, _, lost=lost: block == lost)
         for machine in cluster:
-            machine.call(lambda it=machine: it.services.local.have(list(before)))
+            machine.call(lambda it=machine: it.engine.local.have(list(before)))
         gevent.sleep(wait_s)
         for machine in cluster:
             machine.crash()
@@ -178,7 +178,7 @@ def test_a_live_set_from_a_damaged_catalog_is_not_restored(folder):
     await_baseline(cluster)
     hide_oldest_of_three_pins(b)
     begin_walk(b)
-    until(lambda: b.services.replicated_catalog.catalog.quarantined, "it is rebuilt")
+    until(lambda: b.engine.catalog.catalog.quarantined, "it is rebuilt")
     restart(b)
     gevent.sleep(60)
     assert copies(cluster, block_of(content)) == 2
@@ -189,7 +189,7 @@ def test_a_removed_stripe_is_forgotten_although_a_crash_has_left_no_baseline(fol
     put(a := cluster[0], "big", leaves(3))
     await_baseline(cluster)
     remove(a, "big")
-    audit = a.services.audit
+    audit = a.engine.audit
     gevent.sleep(6)
     with Gate(audit.diff, "compare") as comparing:
         with Gate(audit.passes, "_walk"):
@@ -206,7 +206,7 @@ def test_a_removed_stripe_is_forgotten_although_a_crash_has_left_no_baseline(fol
         gevent.sleep(20)
     a.ask("audit", wait=True)
     gevent.sleep(10)
-    assert not a.services.audit.stripes.counts.stripes
+    assert not a.engine.audit.stripes.counts.stripes
 
 
 @pytest.mark.parametrize("name", ["live", "stripes"])
@@ -238,7 +238,7 @@ def test_substitutes_go_when_the_member_returns(folder, is_late):
     away = [it for it in ranked(cluster) if it is not spare][-1]
     kill(cluster, away)
     gevent.sleep(5)
-    with Gate(spare.services.audit.stripes, "_check_changes") if is_late else contextlib.nullcontext():
+    with Gate(spare.engine.audit.stripes, "_check_changes") if is_late else contextlib.nullcontext():
         pass_time(11 * 60)
         until(lambda: big(spare), "it has the substitute")
     gevent.sleep(10)
@@ -253,14 +253,14 @@ def test_substitutes_go_when_the_member_returns(folder, is_late):
 def test_garbage_is_found_in_a_shard_that_was_empty_at_the_start(folder):
     cluster, _ = large_store(folder, [0], storage__scrub_period="365d")
     (a,), block = cluster, block_of(leaf := dense_leaf(999))
-    token = a.call(lambda: a.services.local.put(block, memoryview(leaf)))
-    assert a.call(lambda: a.services.local.store.discard(block, token))  # as a failed store does
-    a.call(lambda: a.services.audit.backlog.compare_again([SHARD]))
+    token = a.call(lambda: a.engine.local.put(block, memoryview(leaf)))
+    assert a.call(lambda: a.engine.local.store.discard(block, token))  # as a failed store does
+    a.call(lambda: a.engine.audit.backlog.compare_again([SHARD]))
     await_baseline(cluster)
     a.crash()
     a.start()
     await_healthy(a)
-    a.call(lambda: a.services.local.put(block, memoryview(leaf)))
+    a.call(lambda: a.engine.local.put(block, memoryview(leaf)))
     for _ in range(3):
         pass_time(DAY_S + HOUR_S)
     assert not copies(cluster, block)

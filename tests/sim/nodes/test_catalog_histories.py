@@ -36,7 +36,7 @@ def test_a_node_that_returns_after_a_purge_respects_expiry_and_renewal_and_loses
         pass_time(DAY_S)
         plant(c, [record("unheard of")])
         store(a, b"x", "renewed", expires_s=300 * DAY_S)
-        a.services.cluster.expected_size = 2  # or `bootstrap_expect` would stop its collection, which purges
+        a.engine.cluster.expected_size = 2  # or `bootstrap_expect` would stop its collection, which purges
         pass_time(200 * DAY_S)
         until(lambda: catalog_of(a).counts() == (2, 0), "the expired pin is purged", DAY_S)
         c.stop()
@@ -49,7 +49,7 @@ def test_a_node_that_returns_after_a_purge_respects_expiry_and_renewal_and_loses
 def test_a_store_outranks_a_tombstone_that_a_sync_brings_meanwhile(folder):
     a, b, _ = cluster = start_cluster(folder, 3, 2)
     plant(b, [record("file", 60, cid=store(a, b"x").cid, removed=True)])
-    with Gate(a.services.replicated_catalog, "superseding", is_after=True) as stamped:
+    with Gate(a.engine.catalog, "superseding", is_after=True) as stamped:
         storing = in_background(lambda: store(a, b"x"))
         stamped.wait()
         assert not compare(b, a)
@@ -74,7 +74,7 @@ def test_each_of_many_pins_outranks_its_tombstone(folder, batch, is_full):
 
 def test_a_store_whose_answers_are_lost_fails_and_its_pin_stays(folder):
     a, b = cluster = start_cluster(folder, 2, 2)
-    before(a.services.replicated_catalog, "publish", lambda: NETWORK.lost_answers.add((a.name, b.name)))
+    before(a.engine.catalog, "publish", lambda: NETWORK.lost_answers.add((a.name, b.name)))
     with pytest.raises(errors.TooFewNodes, match="0 of the 1 other nodes needed took its pin; try again"):
         store(a, b"x")
     assert (names(a), names(b)) == (set(), {"file"})

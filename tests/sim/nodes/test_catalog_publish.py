@@ -17,13 +17,13 @@ from tests.sim.nodes.clusters import names, store
 
 def publish(machine, records):
     """Return the names of the nodes that count as holders."""
-    return machine.services.cluster.names(machine.call(lambda: machine.services.replicated_catalog.publish(records)))
+    return machine.engine.cluster.names(machine.call(lambda: machine.engine.catalog.publish(records)).holders)
 
 
 def fail_to_publish(machine, pin, error, words):
     def attempt():
         with pytest.raises(error, match=words):
-            machine.services.replicated_catalog.publish([pin])
+            machine.engine.catalog.publish([pin])
 
     machine.call(attempt)
 
@@ -42,7 +42,7 @@ def test_a_failed_store_does_not_remove_the_same_pin_of_another_node(folder, whe
     a, b = cluster = start_passive(folder, 2, 2)
     cid = store(a, b"x", "other").cid
     store_elsewhere("before")
-    before(a.services.replicated_catalog, "publish", lambda: store_elsewhere("meanwhile") or b.stop())
+    before(a.engine.catalog, "publish", lambda: store_elsewhere("meanwhile") or b.stop())
     fail_to_store(a, "0 of the 1 other nodes needed")
     assert catalog_of(a).counts() == (1, 0)
     b.start()
@@ -52,7 +52,7 @@ def test_a_failed_store_does_not_remove_the_same_pin_of_another_node(folder, whe
 
 def test_a_failed_store_names_the_nodes_that_keep_its_pin(folder):
     a, b, c = cluster = start_passive(folder, 3, 3)
-    before(a.services.replicated_catalog, "publish", c.crash)
+    before(a.engine.catalog, "publish", c.crash)
     fail_to_store(a, r"1 of the 2 other nodes needed took its pin \(b: it stays there\)")
     assert (names(a), names(b)) == (set(), {"file"})
     c.start()
@@ -62,7 +62,7 @@ def test_a_failed_store_names_the_nodes_that_keep_its_pin(folder):
 def test_a_node_that_drains_does_not_count(folder):
     a, b, c = start_passive(folder, 3, 2)
     a.ask("drain")
-    until(lambda: len(b.services.cluster.order(0)) == 2, "the others know")
+    until(lambda: len(b.engine.cluster.order(0)) == 2, "the others know")
     assert store(a, b"x", "a") and store(b, b"x", "b")
     catalog_of(c).max_records = 2
     fail_to_store(b, "0 of the 1 other nodes needed")
@@ -74,7 +74,7 @@ def test_a_store_outranks_an_unknown_tombstone_from_a_fast_clock(folder, is_late
     """A late answer comes after the third node has completed the quorum."""
     a, b, c = cluster = start_passive(folder, 3, 2)
     plant(b, [record("file", 60, cid=store(a, b"x").cid, removed=True)])
-    before((b if is_late else c).services.replicated_catalog, "merge", lambda: gevent.sleep(0.5))
+    before((b if is_late else c).engine.catalog, "merge", lambda: gevent.sleep(0.5))
     store(a, b"x")
     assert agreed_names(cluster) == {"file"}
 
@@ -86,9 +86,9 @@ def test_its_attempts_are_limited_and_the_last_waits_for_a_quorum(folder):
         return merge(records)
 
     a, b, c = start_passive(folder, 3, 2)
-    stamps, merge = [], b.services.replicated_catalog.merge
-    b.services.replicated_catalog.merge = remove_first
-    before(c.services.replicated_catalog, "merge", lambda: gevent.sleep(0.5))
+    stamps, merge = [], b.engine.catalog.merge
+    b.engine.catalog.merge = remove_first
+    before(c.engine.catalog, "merge", lambda: gevent.sleep(0.5))
     store(a, b"x")
     assert stamps == [stamps[0] + 6 * it for it in range(ATTEMPTS)] and names(a) == names(c) == {"file"}
 
@@ -96,7 +96,7 @@ def test_its_attempts_are_limited_and_the_last_waits_for_a_quorum(folder):
 def test_a_removal_applies_locally_while_a_peer_hangs(folder):
     a, b = start_passive(folder, 2, 2)
     store(a, b"x")
-    with Gate(b.services.replicated_catalog, "merge"):
+    with Gate(b.engine.catalog, "merge"):
         answers = []
         in_background(lambda: answers.append(a.ask("remove", "file")))
         gevent.sleep(2)
@@ -116,7 +116,7 @@ def test_a_full_catalog_takes_removals_but_no_pins_and_does_not_count(folder):
     catalog_of(a).max_records = 3
     plant(a, map(record, "12345"))
     with pytest.raises(errors.NoSpace, match=full):
-        a.services.replicated_catalog.check_space()
+        a.engine.catalog.check_space()
     fail_to_publish(a, record("file"), errors.NoSpace, full)
     a.ask("remove", "1")
     assert not names(b) and publish(b, [record("file")]) == "b" and catalog_of(a).counts() == (2, 1)
@@ -127,8 +127,8 @@ def test_a_full_catalog_takes_removals_but_no_pins_and_does_not_count(folder):
 def test_stamps_from_a_clock_that_was_days_ahead_are_refused_by_peers_and_then_by_their_writer(folder):
     a, b = start_passive(folder, 2)
     a.host.skew_s = 2 * DAY_S
-    until(lambda: not a.services.clock.confirmed_ms(), "it goes by its own clock")
-    assert publish(a, [record("ahead", stamp=a.call(a.services.replicated_catalog.stamp))]) == "a"
+    until(lambda: not a.engine.clock.confirmed_ms(), "it goes by its own clock")
+    assert publish(a, [record("ahead", stamp=a.call(a.engine.catalog.stamp))]) == "a"
     a.host.skew_s = 0
     with pytest.raises(errors.Refused, match="future"):
         store(a, b"x")
@@ -137,11 +137,11 @@ def test_stamps_from_a_clock_that_was_days_ahead_are_refused_by_peers_and_then_b
 
 def test_no_record_moves_a_clock_so_far_that_peers_refuse_its_stamps(folder):
     a, b = start_passive(folder, 2)
-    catalog = a.services.replicated_catalog
+    catalog = a.engine.catalog
     plant(a, [record("last", stamp=hlc.MAX_STAMP), record("far", stamp=1 << 60), record("first", stamp=0)])
     assert names(a) == {"first"} and hlc.ms_of(a.call(catalog.stamp)) / 1000 < time.time() + 1
     b.host.skew_s = -30 * MINUTE_S
-    until(lambda: not b.services.clock.confirmed_ms(), "it goes by its own clock")
+    until(lambda: not b.engine.clock.confirmed_ms(), "it goes by its own clock")
     plant(a, ahead := [record("live", DAY_S - 5), record("removed", DAY_S - 5, removed=True)])
     new = a.call(lambda: catalog.superseding(record(it.name, removed=not it.removed) for it in ahead))
     assert [it.stamp for it in new] == [it.stamp + 1 for it in ahead]

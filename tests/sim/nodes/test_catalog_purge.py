@@ -10,7 +10,7 @@ from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.gate import before
 from devtools.sim.histories import await_members, converge, forget, start_cluster
 from p2pfs.catalog.catalog_dump import read_snapshot
-from p2pfs.node.handlers.content import store
+from p2pfs.pins.versions import Versions
 from tests.sim.nodes.catalogs import agreed_names, apart, catalog_of, compare, plant, purge, record, start_passive
 from tests.sim.nodes.clusters import boot, names, pin, restart, stop, watch_log
 
@@ -48,15 +48,15 @@ def test_a_purge_needs_age_and_all_members_and_no_sync_undoes_it(folder):
     assert purge(a) == [0]
     pass_time(2 * DAY_S)
     c.crash()
-    assert purge(a) == [0] and not a.services.cluster.dead_members()
-    until(a.services.cluster.dead_members, "it counts as dead")
+    assert purge(a) == [0] and not a.engine.cluster.dead_members()
+    until(a.engine.cluster.dead_members, "it counts as dead")
     assert purge(a) == [0]
     c.start()
     await_members(cluster)
     assert purge(a) == [1]
     compare_in_turn((a, b), (b, a))
     plant(a, tombstones)  # as from a member that has read the digests before the purge
-    assert not a.call(lambda: a.services.replicated_catalog.count_rejected(tombstones))
+    assert not a.call(lambda: a.engine.catalog.count_rejected(tombstones))
     assert catalog_of(a).counts() == (0, 0) and purge(b, c) == [1, 1]
     assert not any(any(catalog_of(it).digests().buckets) for it in cluster)
 
@@ -99,7 +99,7 @@ def test_nor_does_one_that_first_meets_a_member_that_is_new_to_it(folder, asks_f
     a, b = cluster = with_pins(folder, 2)
     b.stop()
     new = cluster.add_machine()
-    until(lambda: new.services.cluster.live_peers() and a.services.cluster.live_peers(), "they have met")
+    until(lambda: new.engine.cluster.live_peers() and a.engine.cluster.live_peers(), "they have met")
     compare_in_turn((a, new), (new, a))
     remove_without_trace(a, new)
     b.start()
@@ -110,7 +110,7 @@ def test_nor_does_one_that_first_meets_a_member_that_is_new_to_it(folder, asks_f
 
 def test_a_pin_stays_if_its_holder_got_it_only_after_the_last_sync(folder):
     a, b, c = cluster = with_pins(folder, 3)
-    plant(c, [record("late", origin=c.services.cluster.id)])
+    plant(c, [record("late", origin=c.engine.cluster.id)])
     pass_time(HOUR_S)
     compare_in_turn((a, b), (b, a), (b, c), (c, b))
     with apart(cluster, a):
@@ -127,7 +127,7 @@ def test_a_pin_stays_if_the_last_sync_was_during_its_store(folder):
 
     a, b = cluster = with_pins(folder, 2)
     with contextlib.ExitStack() as stack:
-        before(store, "commit_pins", sync_and_part)
+        before(Versions, "commit_pins", sync_and_part)
         pin(a, "slow")
         remove_without_trace(b)
     assert agreed_names(cluster) == {"slow"}
@@ -172,7 +172,7 @@ def test_a_purge_while_all_clocks_were_ahead_loses_no_later_pin(folder, restarts
     if restarts:
         restart(a, b, c)
         await_members(cluster)
-    plant(b, missed := [record("missed", origin=b.services.cluster.id)])
+    plant(b, missed := [record("missed", origin=b.engine.cluster.id)])
     plant(c, missed)
     pass_time(HOUR_S)
     compare_in_turn((b, a), (a, c))
@@ -197,7 +197,7 @@ def test_a_sync_while_the_clocks_were_ahead_loses_no_pin_of_the_parting_that_fol
         pin(b, "new")
         pass_time(3 * DAY_S)
         boot(*[a, c] * ("a" in off))
-        until(a.services.cluster.live_peers, "a has met c")
+        until(a.engine.cluster.live_peers, "a has met c")
         a.ask("remove", "gone")
         pass_time(100 * DAY_S)
         purge(a, c)

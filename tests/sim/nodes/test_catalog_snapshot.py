@@ -8,23 +8,22 @@ import pytest
 from devtools.sim.cluster import DAY_S, until
 from devtools.sim.gate import Gate
 from devtools.sim.histories import compare_all, start_cluster
-from p2pfs.catalog import anti_entropy, snapshot
+from p2pfs.catalog import anti_entropy, initial_sync
 from p2pfs.catalog.catalog_dump import read_snapshot
-from p2pfs.node.handlers.peers import catalog as handlers
 from tests.sim.nodes.catalogs import catalog_of, compare, plant, record
 from tests.sim.nodes.clusters import requests
 
 
 def start(folder, size=2):
     """Return nodes that have 50 records, and last an empty one. A page has ten records."""
-    snapshot.MIN_RECORDS = snapshot.PAGE_RECORDS = 10
+    initial_sync.MIN_RECORDS = initial_sync.PAGE_RECORDS = 10
     cluster = start_cluster(folder, size, 1)
     pins = [record(
         "aé\U0001f600\uffff"[number % 4] + str(number), 60 - number, b"%d" % (number % 7), removed=number % 5 == 0,
         expires=int(time.time() + DAY_S) * 1000 if number % 5 == 1 else None,
     ) for number in range(50)]
     for machine in cluster:
-        machine.services.anti_entropy.watermarks.reset()
+        machine.engine.anti_entropy.watermarks.reset()
         machine.call(lambda it=machine: catalog_of(it).record_loss())  # as if they had never met
     for machine in cluster.machines[:-1]:
         plant(machine, pins)
@@ -43,7 +42,7 @@ def at_page(machine, number, action):
 
 
 def pages_and_partitions():
-    return requests("CATALOG"), requests("BUCKET")
+    return requests("CATALOG"), requests("DIFFPINS")
 
 
 def loaded(machine):
@@ -51,7 +50,7 @@ def loaded(machine):
 
 
 def has_watermark(machine):
-    return bool(machine.call(machine.services.anti_entropy.watermarks.snapshot))
+    return bool(machine.call(machine.engine.anti_entropy.watermarks.snapshot))
 
 
 def assert_in_sync(machine, other):
@@ -64,16 +63,16 @@ def assert_in_sync(machine, other):
 def test_concurrent_syncs_of_a_new_node_load_one_snapshot(folder):
     (a, _, new), pins = start(folder, 3)
     announced = []
-    new.services.replicated_catalog.on_change = announced.extend
+    new.engine.catalog._on_change = announced.extend
     assert compare_all(new) == {} and pages_and_partitions() == (6, 0)
     assert_in_sync(new, a)
     assert set(announced) == set(read_snapshot(new.system.path / "catalog.jsonl", pytest.fail)) == set(pins)
-    assert new.services.replicated_catalog.stamp() > pins[0].stamp
+    assert new.engine.catalog.stamp() > pins[0].stamp
 
 
 def test_pages_are_limited_in_bytes(folder):
     (a, new), _ = start(folder)
-    handlers.BATCH, snapshot.PAGE_BYTES = 5, 1
+    initial_sync.BATCH, initial_sync.PAGE_BYTES = 5, 1
     assert not compare(new, a) and pages_and_partitions() == (11, 0)
 
 
@@ -101,7 +100,7 @@ def test_another_peer_continues_after_a_failure(folder):
 def test_crash_in_the_middle(folder, pages):
     (a, new), _ = start(folder)
     at_page(a, pages + 1, new.crash)
-    new.process.spawn(new.services.anti_entropy.sync_soon, a.services.cluster.id)
+    new.process.spawn(new.engine.anti_entropy.sync_soon, a.engine.cluster.id)
     until(lambda: not new.is_running, "it has crashed")
     with Gate(anti_entropy.AntiEntropy, "sync_with"):
         new.start()
@@ -115,7 +114,7 @@ def test_anti_entropy_replaces_a_faulty_snapshot(folder, fault):
     (a, new), pins = start(folder)
     rows = {"repeats": pins[:1], "too many": pins[:11], "invalid": [pins[0]._replace(replicas=0)], "ends early": []}
     catalog_of(a).records_after = lambda *_: rows[fault]
-    for _ in range(0 if fault == "ends early" else snapshot.MAX_FAILURES):
+    for _ in range(0 if fault == "ends early" else initial_sync.MAX_FAILURES):
         assert compare(new, a) and not has_watermark(new) and loaded(new) <= 1
     assert not compare(new, a)
     del catalog_of(a).records_after
@@ -149,8 +148,8 @@ def test_only_periodic_syncs_leave_a_new_node_to_its_snapshot(folder):
 def test_the_load_outlasts_the_time_limit_of_a_sync(folder):
     (a, new), _ = start(folder)
     anti_entropy.COMPARE_S = 0.5
-    a.services.anti_entropy.sync_all = lambda *_: {"b": "left out"}  # the audit of `a` would compare partitions
-    for number in range(1, 1 + snapshot.MAX_FAILURES):
+    a.engine.anti_entropy.sync_all = lambda *_: {"b": "left out"}  # the audit of `a` would compare partitions
+    for number in range(1, 1 + initial_sync.MAX_FAILURES):
         at_page(a, number, lambda: time.sleep(1))
     assert "still loading" in compare(new, a) and not has_watermark(new)
     until(lambda: has_watermark(new), "it has gone on by itself")

@@ -15,14 +15,14 @@ from tests.sim.nodes.clusters import kill, names, pin, requests
 
 
 def have_been_in_sync(*machines):
-    return any(it.call(it.services.anti_entropy.watermarks.snapshot) for it in machines)
+    return any(it.call(it.engine.anti_entropy.watermarks.snapshot) for it in machines)
 
 
 def test_only_missing_records_are_sent_and_each_change_is_reported_once(folder):
     a, b = start_passive(folder, 2)
     ours, theirs, *shared = (it for it in map(record, map(str, range(2000))) if partition_of(it.key) == 0)
-    catalog, changes = a.services.replicated_catalog, []
-    catalog.on_change, catalog.merge_remote = changes.extend, Mock(wraps=catalog.merge_remote)
+    catalog, changes = a.engine.catalog, []
+    catalog._on_change, catalog.merge_remote = changes.extend, Mock(wraps=catalog.merge_remote)
     plant(a, [ours, *shared])
     plant(b, [theirs, *shared])
     assert shared and not compare(a, b) and names(a) == names(b) and not compare(b, a)
@@ -47,12 +47,12 @@ def test_a_sync_with_all_reads_their_clocks_and_names_those_that_are_absent(fold
     a, b, c = cluster = start_passive(folder, 3)
     assert compare_all(a) == {}
     b.host.skew_s = c.host.skew_s = 5
-    assert compare_all(a) == {} and [round(it.clock_ahead_s) for it in a.services.cluster.live_peers()] == [5, 5]
+    assert compare_all(a) == {} and [round(it.clock_ahead_s) for it in a.engine.cluster.live_peers()] == [5, 5]
     kill(cluster, c)
     b.crash()
     failures = compare_all(a)
     assert "refused" in failures["b"] and failures["c"] == "it is dead"
-    a.services.cluster.unreached[b.services.cluster.id] = b.services.cluster.membership.me
+    a.engine.cluster.unreached[b.engine.cluster.id] = b.engine.cluster.membership.me
     assert compare_all(a)["b"] == "it cannot be reached"
 
 
@@ -98,7 +98,7 @@ def test_catalogs_that_are_full_of_different_tombstones_can_purge_them(folder):
         catalog_of(machine).max_records = 3
         plant(machine, [record(machine.name + it, -100 * DAY_S, removed=True) for it in "123"])
     assert "full" in compare(a, b), "a tombstone may stand for blocks that can be restored"
-    assert a.call(lambda: a.services.anti_entropy.sync_all(a.services.clock.now_ms())) == {}
+    assert a.call(lambda: a.engine.anti_entropy.sync_all(a.engine.clock.now_ms())) == {}
     catalog_of(a).max_records = 4
     plant(a, recent := [record("recent", removed=True)])
     assert purge(a, b) == [3, 3] and not compare(a, b)
@@ -115,8 +115,8 @@ def test_a_sync_is_limited_in_rejections_bytes_and_time(folder):
     (a, b), send = start_passive(folder, 2), Session.part
     plant(b, [record(str(it)) for it in range(300)])
     catalog_of(a).max_records = anti_entropy.MAX_REJECTED = 10
-    assert "full" in compare(a, b) and requests("BUCKET") <= 21 and len(names(a)) == 10
-    anti_entropy.BUCKET_BYTES = 100
+    assert "full" in compare(a, b) and requests("DIFFPINS") <= 21 and len(names(a)) == 10
+    anti_entropy.PARTITION_BYTES = 100
     assert "over 100 bytes of records in catalog partition" in compare(a, b)
     anti_entropy.COMPARE_S, Session.part = 2, trickle
     assert "syncing catalog partition" in compare(a, b)

@@ -10,16 +10,17 @@ from devtools.sim.cluster import DAY_S, HOUR_S, pass_time, until
 from devtools.sim.delays import DELAYS
 from devtools.sim.gate import Gate, before
 from p2pfs.content.upload import Upload
+from p2pfs.conversion import worker
+from p2pfs.conversion.convert_record import Converter
 from p2pfs.conversion.pending_records import PendingRecords
-from p2pfs.node.conversion import worker
 from p2pfs.repair.resync import Resync
 from tests.sim.nodes.clusters import audit_all, leaves, names, promise, read, start, store, survival
 
 COPIES = {"2": 12, "3": 18, "2+1": 3 * 3 + 2, "3+1": 3 * 4 + 2, "2+2": 3 * 4 + 3, "3+2": 3 * 5 + 3, "4+2": 2 * 6 + 3}
 """The stripes of five leaves, of which those that fill none are cut, and a sixth that is too small for a stripe."""
 STEPS = {
-    "begun": (worker, "convert_content"), "written": (Upload, "finish"),
-    "confirmed": (worker, "convert_content", True), "recorded": (worker.ConversionWorker, "_convert", True),
+    "begun": (Converter, "convert_content"), "written": (Upload, "finish"),
+    "confirmed": (Converter, "convert_content", True), "recorded": (worker.ConversionWorker, "_convert", True),
 }
 SLOW = [
     pytest.param([2, 2, 2], old, new, step, marks=pytest.mark.slow) for step in STEPS
@@ -118,7 +119,7 @@ def test_a_request_wins_over_a_conversion_that_ends_at_the_same_time(folder, ask
 def test_a_removal_wins_over_a_request_to_convert_that_has_not_seen_it(folder, is_lower_id):
     """The clocks are set back after the store, so the tombstone's stamp is only just after the pin's."""
     *others, writer = cluster = start(folder, [0, 0, 0])
-    converter, remover = sorted(others, key=lambda it: it.services.cluster.id, reverse=is_lower_id)
+    converter, remover = sorted(others, key=lambda it: it.engine.cluster.id, reverse=is_lower_id)
     for machine in cluster:
         machine.host.skew_s = 30
     gevent.sleep(70)
@@ -126,7 +127,7 @@ def test_a_removal_wins_over_a_request_to_convert_that_has_not_seen_it(folder, i
     for machine in cluster:
         machine.host.skew_s = 0
     gevent.sleep(10)
-    before(converter.services.conversions, "change", lambda: remover.ask("remove", "file"))
+    before(converter.subjects.conversions, "change", lambda: remover.ask("remove", "file"))
     converter.ask("convert", "file", replicas=3)
     gevent.sleep(5)
     assert [names(it) for it in cluster] == [set()] * 3

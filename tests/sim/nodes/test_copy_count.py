@@ -12,7 +12,7 @@ from devtools.sim.gate import Gate
 from p2pfs import errors
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.index import dirty_blocks
-from p2pfs.disks.set import rebalance
+from p2pfs.disks.set import pack_walk, rebalance
 from p2pfs.disks.set.rebalance import Rebalancer
 from p2pfs.formats.placement import SHARDS
 from p2pfs.repair.disks import disk_manager
@@ -23,11 +23,11 @@ from tests.sim.nodes.clusters import start, store, store_files, verdict
 
 def replace_disk_until_the_removals(folder, missed_blocks=0, large_files=0):
     """Return a machine whose second walk does not advance. Its first walk has left out that many blocks."""
-    def step(walk):
-        if walk.only_copies:
-            return real_step(walk)
-        threads.block(1)
-        return [], {}
+    def steps(walk, *args):
+        while not walk.only_copies:
+            threads.block(1)
+            yield pack_walk.Step([], {})
+        yield from real_steps(walk, *args)
 
     (a,) = cluster = start(folder, [4], cluster__write_quorum="1")
     store_files(a, folder, "files", 600)
@@ -35,8 +35,8 @@ def replace_disk_until_the_removals(folder, missed_blocks=0, large_files=0):
         store(a, os.urandom(100_000), f"large{number}")
     cluster.settle()
     bay, drive = next(iter(a.bays.items()))
-    missed, real_step, allowed = sorted(drive.blocks)[:missed_blocks], rebalance.PackWalk.step, BlockMover.allowed
-    rebalance.MIN_MOVES, rebalance.PackWalk.step, DiskManager._shards_per_job = 1, step, lambda _: 64
+    missed, real_steps, allowed = sorted(drive.blocks)[:missed_blocks], pack_walk.PackWalk._steps, BlockMover.allowed
+    pack_walk.MIN_MOVES, pack_walk.PackWalk._steps, DiskManager._shards_per_job = 1, steps, lambda _: 64
     BlockMover.allowed = lambda *args: [it for it in allowed(*args) if it.block not in missed]
     with Gate(DiskManager, "_rebalance_some"):  # or the other disks would get the copies
         cluster.remove_drive(a, drive)
@@ -46,7 +46,7 @@ def replace_disk_until_the_removals(folder, missed_blocks=0, large_files=0):
         a.reload()
         gevent.sleep(5)
     gevent.sleep(60)
-    assert a.services.disk_manager.pending_shards
+    assert a.engine.disk_manager.pending_shards
     return a
 
 
@@ -58,7 +58,7 @@ def blocks_by_copies(machine):
 def test_status_counts_the_copies_of_a_repair_before_the_old_ones_are_removed(folder, missed, expected):
     a = replace_disk_until_the_removals(folder, missed)
     assert verdict(a) == expected
-    assert a.services.disk_manager.short_blocks == blocks_by_copies(a)[1] == missed
+    assert a.engine.disk_manager.short_blocks == blocks_by_copies(a)[1] == missed
 
 
 def test_an_audit_leaves_the_removals_to_the_walk(folder):
@@ -84,7 +84,7 @@ def test_writes_with_too_few_copies_are_counted_during_the_removals(folder):
         store_files(a, folder, f"more{number}", 100)
         gevent.sleep(10)
     gevent.sleep(20)
-    assert a.services.disk_manager.short_blocks == blocks_by_copies(a)[1] > 400
+    assert a.engine.disk_manager.short_blocks == blocks_by_copies(a)[1] > 400
 
 
 def test_a_copy_that_the_first_walk_missed_does_not_wait_for_the_removals(folder):
@@ -102,7 +102,7 @@ def test_large_blocks_do_not_wait_for_the_removals(folder):
 
 
 def slow_down_the_pass():
-    plans, rebalance.MIN_MOVES, DiskManager._shards_per_job = Rebalancer.plans, 10**6, lambda _: 64
+    plans, pack_walk.MIN_MOVES, DiskManager._shards_per_job = Rebalancer.plans, 10**6, lambda _: 64
     Rebalancer.plans = lambda *args: threads.block(0.3) or plans(*args)
 
 

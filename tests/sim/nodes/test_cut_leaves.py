@@ -112,7 +112,7 @@ def test_one_machine_gives_blocks_outside_stripes_their_final_copies_at_once(fol
 def test_held_leaves_leave_memory_during_a_pause_and_are_cut_when_it_is_short(folder):
     def pause():
         gevent.sleep(5)
-        held.append(machine.services.stripes.held_bytes)
+        held.append(machine.engine.stripes.held_bytes)
 
     (machine,) = cluster = start(folder, [5], cluster__parity="4+1")
     held, content = [], leaves(4)
@@ -121,7 +121,7 @@ def test_held_leaves_leave_memory_during_a_pause_and_are_cut_when_it_is_short(fo
     components.MAX_HELD_BYTES, before = 0, used(cluster)
     cid = store(machine, content := leaves(6)).cid
     assert read(machine, cid) == content and used(cluster) - before <= limit("4+1", len(content))
-    assert machine.services.stripes.held_bytes == 0
+    assert machine.engine.stripes.held_bytes == 0
 
 
 @LAYOUTS
@@ -147,7 +147,7 @@ def test_a_batch_of_reads_may_repeat_a_leaf_and_takes_one_job_for_each_disk(fold
 
     def read_batch():
         wanted = {key: (block_of(it), memoryview(bytearray(len(it)))) for key, it in enumerate(contents)}
-        return machine.services.stripes.reader.read_cut(wanted, lambda key, it: got.update({key: bytes(it)}), 9)
+        return machine.engine.stripes.reader.read_cut(wanted, lambda key, it: got.update({key: bytes(it)}), 9)
 
     machine, *_ = cluster = start(folder, disks, cluster__parity=code)
     contents, got, jobs = [leaves(1) for _ in range(4)] * 2, {}, []
@@ -216,14 +216,14 @@ def test_an_upgraded_cluster_cuts_after_the_command_and_convert_shrinks_what_it_
     for cid in files:
         promise(cluster, cid, nodes=len(disks) // 3)
     assert convert(cluster, f"--parity={code}") == 0
-    assert not any(it.services.stripes.here.has_cuts for it in cluster)
+    assert not any(it.engine.stripes.here.has_cuts for it in cluster)
     cluster[0].cli("disk", "upgrade")
     assert [convert(cluster, f"--parity={code}") for _ in range(2)] == [3, 0]
     collect(*cluster)
     cluster.settle()
     assert used(cluster) <= limit(code, sum(map(len, contents)))
     restart(*cluster)
-    assert all(it.services.stripes.here.has_cuts for it in cluster)
+    assert all(it.engine.stripes.here.has_cuts for it in cluster)
     assert all(read(cluster[-1], cid) == content for cid, content in files.items())
 
 
@@ -260,10 +260,10 @@ def test_a_conversion_to_replicas_never_looks_like_a_loss(folder, disks, code):
     promise(cluster, store(cluster[0], content := leaves(1)).cid, nodes=len(disks) // 3)
     cluster.settle()
     for machine in cluster:
-        machine.services.audit.resync._fetch_next = bool
+        machine.engine.audit.resync._fetch_next = bool
     cluster[0].cli("convert", "file", "--replicas=2")
     gevent.sleep(20)
-    assert block_of(content) not in stored(cluster) and not any(it.services.audit.diff.lost for it in cluster)
+    assert block_of(content) not in stored(cluster) and not any(it.engine.audit.diff.lost for it in cluster)
     restart(*cluster)
     cluster.settle()
     collect(*cluster)
@@ -285,7 +285,7 @@ def test_removed_pieces_stay_while_a_snapshot_has_no_other_copy_of_their_leaf(fo
     cluster.settle()
     assert block_of(content) not in stored(cluster)
     for machine in cluster:
-        machine.services.audit.resync._fetch_next = bool
+        machine.engine.audit.resync._fetch_next = bool
     assert cluster[0].s3("DELETE", "/bkt/photo").status == 204
     for _ in range(3):
         collect(*cluster)
@@ -381,12 +381,12 @@ def test_nothing_is_cut_once_a_node_that_forbids_it_has_joined_during_the_store(
     def join():
         Membership.report_cuts = lambda *_, **__: None
         cluster.add_machine(0)
-        until(lambda: not cluster[0].services.stripes.may_cut, "it has joined")
+        until(lambda: not cluster[0].engine.stripes.may_cut, "it has joined")
 
     cluster, content = start(folder, [0, 0, 0], cluster__parity="2+1"), leaves(3)
     cluster[0].ask("store", PausingSource(content, len(content) - 9, join), name="file")
     cluster.settle()
-    assert not any(it.services.stripes.here.has_cuts for it in cluster) and read(cluster[3], "file") == content
+    assert not any(it.engine.stripes.here.has_cuts for it in cluster) and read(cluster[3], "file") == content
 
 
 @LAYOUTS

@@ -29,8 +29,8 @@ pytestmark = pytest.mark.trouble
 
 
 def ranked(cluster, shard):
-    order = cluster[0].services.cluster.order(shard)
-    return sorted(cluster, key=lambda it: order.index(it.services.cluster.id))
+    order = cluster[0].engine.cluster.order(shard)
+    return sorted(cluster, key=lambda it: order.index(it.engine.cluster.id))
 
 
 def holders(cluster, leaf):
@@ -40,7 +40,7 @@ def holders(cluster, leaf):
 def lose(machine, leaf):
     """Delete a block file, and let its node notice, as scrub would."""
     delete(machine.drives, lambda block, _: block == block_of(leaf))
-    machine.call(lambda: machine.services.local.have([block_of(leaf)]))
+    machine.call(lambda: machine.engine.local.have([block_of(leaf)]))
 
 
 def wait_hours():
@@ -63,7 +63,7 @@ def test_a_removed_stripe_does_not_hide_the_loss_of_a_live_one(folder):
     (key, removed), (_, live), *_ = held[member]
     remove(coordinator, key)
     gevent.sleep(2)
-    coordinator.call(coordinator.services.audit.backlog.walk_again)  # its daily walk
+    coordinator.call(coordinator.engine.audit.backlog.walk_again)  # its daily walk
     gevent.sleep(5)
     lose(member, removed)
     gevent.sleep(20)
@@ -84,11 +84,11 @@ def test_a_snapshot_that_counts_on_a_removed_stripe_is_repaired(folder):
     remove(a, "small")
     gevent.sleep(3)
     for it in cluster:
-        it.call(it.services.audit.backlog.walk_again)
+        it.call(it.engine.audit.backlog.walk_again)
     until(lambda: len(holders(cluster, leaf)) == 1, "only the stripe protects it", HOUR_S)
     a.ask("remove", "file")
     gevent.sleep(2)
-    a.call(a.services.audit.backlog.walk_again)
+    a.call(a.engine.audit.backlog.walk_again)
     gevent.sleep(5)
     lose(holders(cluster, leaf)[0], leaf)
     wait_hours()
@@ -108,7 +108,7 @@ def test_a_join_after_deletes_comes_to_rest(folder):
     compared, compare = [], disk_diff.compare
     disk_diff.compare = lambda *args: compared.append(1) or compare(*args)
     gevent.sleep(20)
-    assert not compared, (len(compared), [(verdict(it), it.services.audit.surplus) for it in cluster])
+    assert not compared, (len(compared), [(verdict(it), it.engine.audit.surplus) for it in cluster])
 
 
 @pytest.mark.parametrize("trouble", ["absent disk", "lost block"])

@@ -109,10 +109,10 @@ def test_two_draining_disks_replace_two_copies_with_two(folder):
     store(a, content := leaves(2), parity="2+1")
     cluster.settle()
     block = block_of(leaf := content[:LEAF_BYTES])
-    a.call(lambda: a.services.stripes.here.put_replicas(block, memoryview(leaf), 2))  # as a running store does
+    a.call(lambda: a.engine.stripes.here.put_replicas(block, memoryview(leaf), 2))  # as a running store does
     bays, moves = bays_with(a, block), Moves()
     assert len(bays) == 2
-    with Gate(a.services.audit.horizon, "advance"):
+    with Gate(a.engine.audit.horizon, "advance"):
         until(lambda: {a.ask("drain_disk", it).mode for it in bays} == {"drained"}, "they are drained")
     assert moves.written.count((a.name, block)) == 2
 
@@ -124,7 +124,7 @@ def test_the_audit_finds_a_second_copy_of_a_striped_leaf_on_another_disk(folder)
     pass_time(HOUR_S + MINUTE_S)
     gevent.sleep(20)
     block = block_of(leaf := content[:LEAF_BYTES])
-    a.call(lambda: a.services.stripes.here.put_replicas(block, memoryview(leaf), 2))  # as a store that is cut off does
+    a.call(lambda: a.engine.stripes.here.put_replicas(block, memoryview(leaf), 2))  # as a store that is cut off does
     assert len(bays_with(a, block)) == 2
     for _ in range(4):
         pass_time(HOUR_S + MINUTE_S)
@@ -139,7 +139,7 @@ def test_a_restore_replaces_the_copies_that_a_disk_has_lost_meanwhile(folder, pa
     a.ask("remove", "file")
     gevent.sleep(20)
     delete([next(it for it in a.drives if cid.multihash in it.blocks)], lambda *_: True)
-    with Gate(a.services.audit.passes, "run"):
+    with Gate(a.engine.audit.passes, "run"):
         a.ask("restore", "file")
         assert survival(cluster, cid).disks == 1
 
@@ -164,7 +164,7 @@ def test_a_node_takes_over_the_second_copies_of_a_forgotten_disk(folder, disks, 
     cluster.remove_drive(b, drive)
     gevent.sleep(30)
     assert blocks(*a.drives) == before, "the disk may come back"
-    with Gate(a.services.disk_manager, "_balance") as planning:
+    with Gate(a.engine.disk_manager, "_balance") as planning:
         b.ask("forget_disk", str(bay))
         b.reload()
         planning.wait()
@@ -188,7 +188,7 @@ def unplug_after_small_files(cluster, node, **options):
 def test_status_waits_for_the_copies_of_a_parity_that_only_a_store_has_asked_for(folder):
     a, b = cluster = start(folder, [4, 2])
     path = unplug_after_small_files(cluster, b, parity="2+2")
-    with Gate(a.services.disk_manager, "_balance") as planning:
+    with Gate(a.engine.disk_manager, "_balance") as planning:
         b.ask("forget_disk", path)
         b.reload()
         planning.wait()

@@ -45,10 +45,11 @@ def test_a_drain_hands_over_the_blocks_of_a_pin_that_its_last_sync_brings(folder
     a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
     cluster.settle()
     gevent.sleep(10)
-    b.services.replicated_catalog.merge = refuse
-    store(a, content := leaf_on(b))
+    b.engine.catalog.merge = refuse
+    with pytest.raises(errors.TooFewNodes):  # but the pin stays
+        store(a, content := leaf_on(b))
     gevent.sleep(3)
-    del b.services.replicated_catalog.merge
+    del b.engine.catalog.merge
     assert b.ask("drain", wait=True).is_drained
     assert block_of(content) in a.system.blocks
 
@@ -57,8 +58,9 @@ def test_a_drain_waits_for_a_dead_member_that_may_have_the_pin_of_a_block(folder
     a, b, _ = cluster = start(folder, [0, 0, 0], cluster__replicas="1")
     cluster.settle()
     with contextlib.ExitStack() as stack:
-        before(a.services.replicated_catalog, "publish", lambda: stack.enter_context(cluster.partition([a])))
-        store(a, content := leaf_on(b))
+        before(a.engine.catalog, "publish", lambda: stack.enter_context(cluster.partition([a])))
+        with pytest.raises(errors.TooFewNodes):  # but the pin stays
+            store(a, content := leaf_on(b))
         gevent.sleep(20)
         until(lambda: "the pins of a" in b.ask("drain", wait=False).waits_for, "it waits")
     assert b.ask("drain", wait=True).is_drained
@@ -74,7 +76,7 @@ def test_a_drain_waits_while_its_leaves_may_be_below_an_unreadable_branch(folder
     delete(cluster.drives, lambda block, _: block == root)
     b.ask("gc")
     b.ask("drain", wait=False)
-    until(lambda: "cannot be read" in b.services.audit.drain_obstacle, "it waits")
+    until(lambda: "cannot be read" in b.engine.audit.drain_obstacle, "it waits")
     assert not b.ask("drain", wait=False).is_drained
     a.ask("remove", "file") if is_given_up else store(a, content, "again")
     assert b.ask("drain", wait=True).is_drained
@@ -88,11 +90,11 @@ def test_a_drain_does_not_trust_the_walk_of_a_damaged_catalog(folder):
     cluster.settle()
     hide_oldest_of_three_pins(b)
     b.ask("gc")
-    a.call(a.services.audit.resync.stop)  # it has other blocks to fetch first
+    a.call(a.engine.audit.resync.stop)  # it has other blocks to fetch first
     for _ in range(10):
         assert not b.ask("drain", wait=False).is_drained or block_of(content) in a.system.blocks
         gevent.sleep(2)
-    assert b.services.replicated_catalog.catalog.quarantined
+    assert b.engine.catalog.catalog.quarantined
 
 
 def test_a_drain_ends_although_another_catalog_is_full(folder):
@@ -100,7 +102,7 @@ def test_a_drain_ends_although_another_catalog_is_full(folder):
     store(a, leaf_on(b), "removed")
     a.ask("remove", "removed")
     gevent.sleep(15)
-    c.services.replicated_catalog.catalog.max_records = 1
+    c.engine.catalog.catalog.max_records = 1
     store(a, leaf_on(a))
     assert b.ask("drain", wait=True).is_drained
 
@@ -108,11 +110,11 @@ def test_a_drain_ends_although_another_catalog_is_full(folder):
 def test_a_drain_waits_until_every_member_has_heard_of_it(folder):
     a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
     cluster.settle()
-    content, a.services.cluster.changed = leaf_on(b), lambda: None
+    content, a.engine.cluster.changed = leaf_on(b), lambda: None
     until(lambda: "a to hear of the drain" in b.ask("drain", wait=False).waits_for, "it waits")
     store(a, content)
-    del a.services.cluster.changed
-    a.call(a.services.cluster.changed)
+    del a.engine.cluster.changed
+    a.call(a.engine.cluster.changed)
     assert b.ask("drain", wait=True).is_drained and block_of(content) in a.system.blocks
 
 
@@ -157,7 +159,7 @@ def test_a_drain_ends_although_verification_outlasts_the_pause_between_walks(fol
     a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
     store(a, leaf_on(b))
     cluster.settle()
-    slow_down(b.services.gc_roots, "check_complete", 15)
+    slow_down(b.engine.gc_roots, "check_complete", 15)
     with steady_deletes(a):
         until(lambda: b.ask("drain", wait=False).is_drained, "it is drained", 180)
 
@@ -166,7 +168,7 @@ def test_a_disk_is_drained_although_verification_outlasts_the_pause_between_walk
     (a,) = cluster = start(folder, [3])
     store(a, leaves(4))
     cluster.settle()
-    slow_down(a.services.gc_roots, "check_complete", 15)
+    slow_down(a.engine.gc_roots, "check_complete", 15)
     bay = max(a.bays, key=lambda it: len(a.bays[it].blocks))
     with steady_deletes(a):
         until(lambda: a.ask("drain_disk", str(bay)).mode == "drained", "it is drained", 180)
@@ -181,7 +183,7 @@ def test_a_draining_disk_hands_over_the_replicas_of_a_pin_that_the_audit_has_not
     (a,) = cluster = start(folder, [4])
     store(a, content := leaves(8), "old", parity="2+1")
     cluster.settle()
-    with Gate(a.services.audit.passes, "run"):
+    with Gate(a.engine.audit.passes, "run"):
         cluster.promises.make("new", store(a, content, "new", replicas=2).cid, Losses(1), 0, with_parity=False)
         blocks = {block_of(content[it : it + LEAF_BYTES]) for it in range(0, len(content), LEAF_BYTES)}
         bay = next(bay for bay, it in a.bays.items() if block_of(content[:LEAF_BYTES]) in it.blocks)
@@ -195,8 +197,8 @@ def test_a_draining_disk_replaces_a_recent_copy_that_looks_surplus(folder):
     (a,) = cluster = start(folder, [4])
     store(a, leaf := leaves(1))
     cluster.settle()
-    with Gate(a.services.audit.horizon, "advance"):
-        a.call(lambda: a.services.stripes.here.put_replicas(block_of(leaf), memoryview(leaf), 3))
+    with Gate(a.engine.audit.horizon, "advance"):
+        a.call(lambda: a.engine.stripes.here.put_replicas(block_of(leaf), memoryview(leaf), 3))
         drain_disk_with(a, leaf)
         assert sum(block_of(leaf) in it.blocks for it in a.drives) == 3
 
@@ -206,7 +208,7 @@ def test_a_drain_does_not_wait_a_day_for_the_blocks_of_a_removed_pin(folder):
     a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
     store(a, leaf_on(b))
     cluster.settle()
-    b.services.audit.backlog.schedule._walk_s = 3 * HOUR_S
+    b.engine.audit.backlog.schedule._walk_s = 3 * HOUR_S
     a.ask("remove", "file")
     gevent.sleep(20)
     until(lambda: b.ask("drain", wait=False).left_blocks, "it waits")
@@ -223,9 +225,9 @@ def test_a_drain_does_not_wait_a_day_for_a_branch_that_is_back(folder):
     delete(cluster.drives, lambda block, _: block == root)
     b.ask("gc")
     gevent.sleep(30)
-    b.services.audit.backlog.schedule._walk_s = 3 * HOUR_S
-    b.services.audit.retry_collection = lambda: None  # as after a timeout, which is no problem that gets resolved
-    b.services.audit.live_set.can_close_gap = lambda: False  # as if only the peer had the branch
+    b.engine.audit.backlog.schedule._walk_s = 3 * HOUR_S
+    b.engine.audit.retry_collection = lambda: None  # as after a timeout, which is no problem that gets resolved
+    b.engine.audit.live_set.can_close_gap = lambda: False  # as if only the peer had the branch
     store(a, content, "again")
     until(lambda: "cannot be read" in b.ask("drain", wait=False).waits_for, "it waits")
     until(lambda: b.ask("drain", wait=False).is_drained, "it is drained")
@@ -239,8 +241,8 @@ def test_a_drain_does_not_keep_walking_for_a_branch_that_only_the_cache_has(fold
 
     (a, b), work = large_store(folder, [0, 0], cluster__replicas="1", repair__audit_interval="1m")
     root = store(a, leaves(4)).cid
-    b.call(lambda: b.services.fetcher.branch(root))
-    read, b.services.local.store.read = b.services.local.store.read, read_others
+    b.call(lambda: b.engine.fetcher.branch(root))
+    read, b.engine.local.store.read = b.engine.local.store.read, read_others
     b.ask("gc")
     b.ask("drain", wait=False)
     gevent.sleep(30)
@@ -255,13 +257,13 @@ def test_a_drain_syncs_again_with_a_faulty_member(folder):
     a.ask("remove", "removed")
     cluster.settle()
     b.ask("gc")
-    c.services.local.store.fault = lambda: "the file system is read-only"
-    until(lambda: any(it.fault for it in b.services.cluster.members()), "the fault is known")
-    anti_entropy = b.services.anti_entropy
-    anti_entropy.pull_all = lambda: [b.services.cluster.member(c.services.cluster.id)]
+    c.engine.local.store.fault = lambda: "the file system is read-only"
+    until(lambda: any(it.fault for it in b.engine.cluster.members()), "the fault is known")
+    anti_entropy = b.engine.anti_entropy
+    anti_entropy.sync_all = lambda *_: {c.engine.cluster.id: "its catalog cannot be read"}
     until(lambda: "the pins of c" in b.ask("drain", wait=False).waits_for, "it waits")
     gevent.sleep(20)
-    del anti_entropy.pull_all
+    del anti_entropy.sync_all
     b.ask("gc")
     until(lambda: b.ask("drain", wait=False).is_drained, "it is drained", 30)
 

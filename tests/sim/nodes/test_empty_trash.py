@@ -12,7 +12,8 @@ from p2pfs.formats.ipld import car
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.handlers import multipart
-from p2pfs.node.handlers.buckets.snapshot import SnapshotBuilder
+from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
+from p2pfs.pins.snapshot import SnapshotBuilder
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import SSE, get, put, with_bucket
 from tests.sim.nodes.clusters import (
@@ -120,8 +121,8 @@ def test_the_trash_is_emptied_once(folder, parity):
         read(a, "gone")
     restart(*cluster)
     cluster.settle()
-    searches = requests("GET")
-    assert not any(it.ask("gc").held_up for it in cluster) and requests("GET") == searches
+    searches = requests("GETBLOCKS")
+    assert not any(it.ask("gc").held_up for it in cluster) and requests("GETBLOCKS") == searches
     store(a, content := leaves(3), "later")
     a.ask("remove", "later")
     pass_time(HOUR_S)
@@ -130,11 +131,21 @@ def test_the_trash_is_emptied_once(folder, parity):
     assert read(a, "later") == content
 
 
-def test_it_waits_for_a_dead_member_and_then_forgets_the_request(folder):
-    cluster, _ = with_trash(folder, "off", [0, 0, 0])
+def test_it_spares_only_the_blocks_of_the_last_lease_for_a_dead_member(folder):
+    cluster, kept = with_trash(folder, "off", [0, 0, 0])
     a, _, c = cluster
     kill(cluster, c)
+    assert not a.cli("--json", "gc", "--empty-trash").json["collected_blocks"]
+    pass_time(HOUR_S)
+    assert a.cli("--json", "gc", "--empty-trash").json["collected_blocks"] and a.system.blocks.keys() <= kept
+
+
+def test_it_waits_for_a_dead_majority_and_then_forgets_the_request(folder):
+    cluster, _ = with_trash(folder, "off", [0, 0, 0])
+    a, b, c = cluster
+    kill(cluster, b, c)
     assert "dead" in a.cli("--json", "gc", "--empty-trash", code=1).json["held_up"]
+    b.start()
     c.start()
     cluster.settle()
     assert not a.ask("gc").collected_blocks and [it.name for it in a.ask("removed")] == ["gone"]
@@ -211,9 +222,9 @@ def test_a_rename_keeps_a_version_that_is_removed_meanwhile(folder):
     a, b, _ = cluster = start(folder, [0, 0, 0])
     store(a, content := leaves(6))
     cluster.settle()
-    before(a.services.replicated_catalog, "superseding", remove_for_good)
+    before(a.engine.catalog, "superseding", remove_for_good)
     with a.client(), NodeClient(str(a.control)) as client, pytest.raises(errors.Refused, match="both names stay"):
-        client.catalog.repin("file", "admin", to="new")
+        client.transport.call(REPIN, RepinRequest("file", "admin", to="new"))
     assert read(b, "new") == content
 
 
@@ -268,7 +279,7 @@ def test_an_encrypted_part_that_is_sent_again_during_the_completion(folder, is_c
     data, part = leaves(3), {"uploadId": id, "partNumber": "1"}
     etag = node.s3("PUT", "/bkt/key", data, part).headers["etag"]
     gevent.sleep(30)
-    before(node.services.proposer, "commit", send_again)
+    before(node.engine.proposer, "commit", send_again)
     listed = f"<Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
     body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
     statuses = [node.s3("POST", "/bkt/key", body, {"uploadId": id}).status for _ in range(2)]

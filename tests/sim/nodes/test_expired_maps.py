@@ -22,7 +22,7 @@ def copies(cluster, leaf):
 
 
 def collect(cluster):
-    until(lambda: all(it.services.clock.confirmed_ms() for it in cluster), "the time is confirmed", DAY_S)
+    until(lambda: all(it.engine.clock.confirmed_ms() for it in cluster), "the time is confirmed", DAY_S)
     until(lambda: not any(it.ask("gc").held_up for it in cluster), "all have collected")
 
 
@@ -67,7 +67,7 @@ def test_the_stripe_is_collected_only_after_the_leaf_has_replicas(folder, disks,
     collect(cluster)
     assert not copies(cluster, other)
     pass_time(HOUR_S)
-    assert not cluster[0].call(lambda: cluster[0].services.raft_node.read(lambda it: it.dropped(0, "", 1)))
+    assert not cluster[0].call(lambda: cluster[0].engine.raft_node.read(lambda it: it.dropped(0, "", 1)))
 
 
 def test_emptying_the_trash_waits_for_those_too(folder):
@@ -165,7 +165,7 @@ def test_the_tombstone_of_a_retained_map_is_not_purged(folder):
     pass_time(400 * DAY_S)
     with slow_repair():
         boot(*cluster)
-        until(lambda: cluster[0].services.clock.confirmed_ms(), "the time is confirmed", 4 * DAY_S)
+        until(lambda: cluster[0].engine.clock.confirmed_ms(), "the time is confirmed", 4 * DAY_S)
         collect(cluster)
         collect(cluster)
         assert survival(cluster, cid).disks == 1

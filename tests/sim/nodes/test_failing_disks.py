@@ -114,7 +114,7 @@ def test_old_metadata_in_the_quarantine_does_not_count_as_damaged_blocks(folder)
 @pytest.mark.parametrize("refusing", [0, 1])
 def test_gc_reports_what_a_disk_refuses_to_remove(folder, monkeypatch, refusing):
     def discard(store, block, token, real=DiskStore.discard):
-        if store is a.services.disk_manager.disks.disks[1 + refusing].store:
+        if store is a.engine.disk_manager.disks.disks[1 + refusing].store:
             raise errors.Refused("cannot remove it: Input/output error")
         return real(store, block, token)
 
@@ -133,7 +133,7 @@ def test_gc_reports_what_a_disk_refuses_to_remove(folder, monkeypatch, refusing)
 @pytest.mark.parametrize("disks", [0, 2])
 def test_a_drive_that_predicts_its_failure(folder, disks):
     def say(alarm):
-        a.services.disk_manager.disks.failing.note_alarm("data_dir", alarm)
+        a.engine.disk_manager.disks.failing.note_alarm("data_dir", alarm)
         pass_time(HOUR_S)
 
     (a,) = start(folder, [disks])

@@ -61,7 +61,7 @@ def assert_has_own_stripe(cluster, cid, content):
 def test_a_store_takes_over_no_false_stripe(folder, blocks):
     a, b, _ = cluster = start(folder, [0, 0, 0], cluster__parity="2+1")
     import_map(a, content := leaves(1), blocks(content))
-    assert b.services.stripes.reader.stripes_of(block_of(content))
+    assert b.engine.stripes.reader.stripes_of(block_of(content))
     assert_has_own_stripe(cluster, store(b, content).cid, content)
 
 
@@ -71,7 +71,7 @@ def test_a_conversion_takes_over_no_false_stripe(folder, blocks):
     cid = store(a, content := leaves(1)).cid
     for machine in (a, b):
         import_map(machine, content, blocks(content))
-    assert all(it.services.stripes.reader.stripes_of(block_of(content)) and read(it, cid) == content for it in cluster)
+    assert all(it.engine.stripes.reader.stripes_of(block_of(content)) and read(it, cid) == content for it in cluster)
     a.cli("convert", "file", "--parity=2+1", "--wait")
     assert_has_own_stripe(cluster, cid, content)
 
@@ -83,7 +83,7 @@ def test_an_import_raises_no_format_and_keeps_no_older_member_out(folder, has_pa
 
     Cluster.has_packs = has_packs
     a, _, _ = cluster = start(folder, [0, 0, 0])
-    membership, before = a.services.cluster.membership, formats()
+    membership, before = a.engine.cluster.membership, formats()
     membership.me = membership.me._replace(cuts=0)
     gevent.sleep(10)
     import_map(a, b"leaf", junk(b"leaf"))
@@ -95,7 +95,7 @@ def test_a_read_tries_only_a_few_of_them(folder):
     a, b, _ = start(folder, [0, 0, 0])
     for _ in range(2 * MAX_STRIPES_PER_LEAF):
         import_map(a, b"leaf", junk(b"leaf"))
-    assert len(b.services.stripes.reader.stripes_of(block_of(b"leaf"))) == MAX_STRIPES_PER_LEAF
+    assert len(b.engine.stripes.reader.stripes_of(block_of(b"leaf"))) == MAX_STRIPES_PER_LEAF
 
 
 def test_they_hide_no_leaf_while_the_index_is_built(folder):
@@ -134,7 +134,7 @@ def test_members_do_not_keep_them_alive_for_each_other(folder):
         for machine in (b, c):
             with pytest.raises(errors.NotFound):
                 read(machine, CID(RAW, block_of(b"leaf")))
-    assert not b.services.stripes.reader.stripes_of(block_of(b"leaf"))
+    assert not b.engine.stripes.reader.stripes_of(block_of(b"leaf"))
 
 
 @pytest.mark.parametrize("blocks", [junk, of_another_leaf, genuine])
@@ -143,5 +143,5 @@ def test_only_a_true_one_makes_a_leaf_count_as_present(folder, blocks):
     a, b, _ = start(folder, [0, 0, 0])
     import_map(a, content := leaves(1), blocks(content))
     cid = CID(RAW, block_of(content))
-    _, missing = b.call(lambda: find_blocks(b.services.stripes, [cid]))
+    _, missing = b.call(lambda: find_blocks(b.engine.stripes, [cid]))
     assert missing == ([] if blocks is genuine else [cid])

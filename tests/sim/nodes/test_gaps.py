@@ -18,13 +18,13 @@ def test_status_is_not_healthy_until_the_blocks_below_a_returned_branch_have_the
     cid, ((bay, drive),) = store(a, leaves(4)).cid, a.bays.items()
     gevent.sleep(10)
     drive.move(folder / "away")
-    with Gate(a.services.audit.live_set, "update_index") as long_walk:
+    with Gate(a.engine.audit.live_set, "update_index") as long_walk:
         gevent.sleep(10)
         a.ask("audit")
         long_walk.wait()
         gevent.sleep(20)
     gevent.sleep(5)
-    with Gate(a.services.audit.live_set, "walk") as walk:
+    with Gate(a.engine.audit.live_set, "walk") as walk:
         drive.move(bay)
         cluster.add_drive(a)
         a.reload()
@@ -32,7 +32,7 @@ def test_status_is_not_healthy_until_the_blocks_below_a_returned_branch_have_the
         assert survival(cluster, cid).disks == 0
         assert verdict(a) == "degraded" and "unreadable during the last audit" in reasons(a)
         walk.wait()
-    with Gate(a.services.disk_manager, "_balance") as balancing:
+    with Gate(a.engine.disk_manager, "_balance") as balancing:
         balancing.wait()
         gevent.sleep(5)
         assert "still checking" in reasons(a)

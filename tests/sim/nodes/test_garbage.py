@@ -92,20 +92,20 @@ def test_a_lost_branch_pauses_gc_everywhere(folder):
     assert read(b, "broken") == broken
 
 
-def test_a_dead_member_pauses_gc_until_it_is_forgotten(folder):
-    a, b, c = cluster = start(folder, [0, 0, 0])
+def test_a_dead_half_pauses_gc_until_it_is_forgotten(folder):
+    a, b = cluster = start(folder, [0, 0])
     store(a, content := leaves(3))
     cluster.settle()
     planted = plant_garbage(a.system, 3)
-    c.crash()
-    assert "could not be compared with c" in held_up(a), "the failure has not been detected yet"
-    until(lambda: state(a, c) == state(b, c) == "dead", "it counts as dead")
-    assert held_up(a).startswith("c: dead") and "forget" in held_up(a)
+    b.crash()
+    assert "could not be compared with b" in held_up(a), "the failure has not been detected yet"
+    until(lambda: state(a, b) == "dead", "it counts as dead")
+    assert held_up(a).startswith("b: dead") and "forget" in held_up(a)
     assert a.system.blocks.keys() >= planted.keys()
-    await_problem(a, "dead: c")
-    b.ask("forget", "c")
+    await_problem(a, "dead: b")
+    a.ask("forget", "b")
     await_collected(a, planted)
-    assert read(b, "file") == content
+    assert read(a, "file") == content
 
 
 def test_a_full_catalog_pauses_gc_everywhere(folder):
@@ -185,7 +185,7 @@ def test_restore_and_import_replicate_again_before_they_acknowledge(folder):
     cluster.settle()
     (_, *rest), whole, branch = blocks_of(cluster, cid), layout(cluster), a.system.read(cid.multihash)
     for machine in cluster:
-        machine.services.audit.resync._fetch = lambda live: gevent.sleep(HOUR_S)
+        machine.engine.audit.resync._fetch = lambda live: gevent.sleep(HOUR_S)
 
     def drop_one_replica_each():
         a.ask("remove", cid)

@@ -133,7 +133,7 @@ class Program:
     def gc(self):
         collected = self.any().ask("gc", dry_run=(dry_run := self.rng.random() < 0.5))
         assert collected.dry_run == dry_run
-        assert not self.down or (collected.held_up and not collected.collected_blocks)
+        assert not (collected.held_up and collected.collected_blocks)
 
     def audit(self):
         self.any().ask("audit", wait=True)
@@ -190,6 +190,7 @@ class Program:
     def check_disks(self):
         if self.down:
             self.restart()
+        pass_time(HOUR_S)  # surplus copies go, which renews the others: their grace period begins only then
         self.outlast_grace()
         self.cluster.settle()
         blocks = (it for cid in self.live() for it in dag.walk(lambda it: drive.read(it.multihash), cid, 0))

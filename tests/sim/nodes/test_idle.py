@@ -43,6 +43,6 @@ def test_idle_audits_ask_nothing_and_the_loss_of_a_peer_is_counted(folder):
         pass_time(HOUR_S + MINUTE_S)
     assert requests("HAVE") == asked and watcher.ask("status").audit.last_end > end
     delete([loser.system], lambda _, size: size == LEAF_BYTES)
-    with Gate(loser.services.audit.resync, "_fetch_all"):
+    with Gate(loser.engine.audit.resync, "_fetch_all"):
         loser.ask("audit")
-        until(lambda: watcher.services.audit.diff.counts.below_blocks, "the other node counts the loss")
+        until(lambda: watcher.engine.audit.diff.counts.below_blocks, "the other node counts the loss")

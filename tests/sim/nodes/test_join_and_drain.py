@@ -49,7 +49,7 @@ def test_a_node_that_joins_under_load_gets_its_share(folder):
         new = cluster.add_machine()
         gevent.sleep(3)
     await_planned(cluster, files)
-    assert new.services.audit.resync.fetched_blocks <= len(new.system.blocks)
+    assert new.engine.audit.resync.fetched_blocks <= len(new.system.blocks)
 
 
 def test_a_full_joining_node_does_not_fetch_what_it_has_to_refuse(folder):

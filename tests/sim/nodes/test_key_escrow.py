@@ -54,7 +54,7 @@ def test_a_kit_recovers_later_keys_from_the_disks(folder, secret):
     a.cli("s3", "kms", "new", "named")
     a.cli("s3", "kms", "rotate", "named")
     put(a, "second", b"second", KMS)
-    secrets = secrets_of(a) + a.call(a.services.master_keys.recovery.secrets)
+    secrets = secrets_of(a) + a.call(a.subjects.master_keys.recovery.secrets)
     on_disks = files_in(*a.bays)
     assert len(secrets) == 7 and not any(it in on_disks for it in secrets)
 

@@ -10,9 +10,9 @@ from devtools.sim import threads
 from devtools.sim.cluster import HOUR_S, pass_time, until
 from devtools.sim.gate import Gate
 from devtools.sim.loop import LOOP
+from p2pfs.admin.members import MemberHandlers
 from p2pfs.disks.blocks.blockfile import NewFile
 from p2pfs.disks.blocks.disk_store import DiskStore
-from p2pfs.node.handlers.admin import forget_revoke
 from p2pfs.repair import resync, resync_queue
 from p2pfs.repair.audit.disk_diff import DiskDiff
 from p2pfs.repair.disks.disk_manager import DiskManager
@@ -85,7 +85,7 @@ def test_repair_does_not_make_a_hard_disk_seem_hung(folder):
     a.reload()
     for _ in range(150):
         gevent.sleep(0.2)
-        assert not a.call(lambda: any(it.stalled_s for it in a.services.disk_manager.disks.disks))
+        assert not a.call(lambda: any(it.stalled_s for it in a.engine.disk_manager.disks.disks))
     assert blocks.issubset(new.blocks)
 
 
@@ -121,23 +121,23 @@ def test_an_unreadable_root_causes_a_walk_only_once_it_is_back(folder):
     cluster, work = large_store(folder, [0])
     root = store(a := cluster[0], leaves(2)).cid
     gevent.sleep(10)
-    content = a.call(lambda: a.services.local.read_small([root.multihash], memoryview(bytearray(2**21)))[0])
+    content = a.call(lambda: a.engine.local.read_small([root.multihash], memoryview(bytearray(2**21)))[0])
     delete(cluster.drives, lambda block, _: block == root.multihash)
     begin_walk(a)
     gevent.sleep(30)
     work.clear()
     for _ in range(3):
         pass_time(HOUR_S + 60)
-    assert not work["walks"] and a.services.audit.report.unreadable
-    a.call(lambda: a.services.local.put(root.multihash, memoryview(content)))
+    assert not work["walks"] and a.engine.audit.report.unreadable
+    a.call(lambda: a.engine.local.put(root.multihash, memoryview(content)))
     pass_time(HOUR_S + 60)
-    until(lambda: not a.services.audit.report.unreadable, "it has walked")
+    until(lambda: not a.engine.audit.report.unreadable, "it has walked")
 
 
 def test_removed_content_is_not_lost_beside_a_real_loss(folder):
     def lose(content):
         delete(cluster.drives, lambda block, _: block == block_of(content))
-        a.call(lambda: a.services.local.have([block_of(content)]))
+        a.call(lambda: a.engine.local.have([block_of(content)]))
         gevent.sleep(4)
 
     cluster, _ = large_store(folder, [0], cluster__replicas="1", cluster__write_quorum="1")
@@ -150,22 +150,22 @@ def test_removed_content_is_not_lost_beside_a_real_loss(folder):
     with Gate(LiveSet, "walk"):
         lose(removed)
         gevent.sleep(10)
-        counts = a.services.audit.diff.counts
+        counts = a.engine.audit.diff.counts
         assert (counts.lost_blocks, counts.silent_blocks) == (1, 1)
         assert verdict(a) == "lost" and len(a.ask("status").lost_pins) == 1
-    until(lambda: not a.services.audit.diff.counts.silent_blocks, "the walk has decided")
-    assert a.services.audit.diff.counts.lost_blocks == 1
+    until(lambda: not a.engine.audit.diff.counts.silent_blocks, "the walk has decided")
+    assert a.engine.audit.diff.counts.lost_blocks == 1
 
 
 def test_all_writes_without_a_disk_are_counted(folder):
     (a,), _ = large_store(folder, [2])
     a.pull(a.drives[-1])
     gevent.sleep(20)
-    before = a.services.disk_manager.short_blocks
+    before = a.engine.disk_manager.short_blocks
     for number in range(80):
         put(a, f"key{number}", dense_leaf(999))
         gevent.sleep(15 * (number % 20 == 19))
-    until(lambda: a.services.disk_manager.short_blocks == before + 80, "they are counted")
+    until(lambda: a.engine.disk_manager.short_blocks == before + 80, "they are counted")
 
 
 def test_forgetting_a_disk_does_not_wait_for_a_long_search(folder):
@@ -173,6 +173,6 @@ def test_forgetting_a_disk_does_not_wait_for_a_long_search(folder):
     a.pull(a.drives[-1])
     gevent.sleep(9)
     (bay,) = (it.path for it in a.ask("disks") if it.state != "ok")
-    with Gate(forget_revoke, "_of_disk"):
+    with Gate(MemberHandlers, "_of_disk"):
         said = str(a.cli("disk", "forget", bay))
     assert "Do not erase" in said and "drain --cancel" in said and "forgot the disk" in said

@@ -20,7 +20,7 @@ from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import Txn
-from p2pfs.node.handlers.buckets.snapshot import SnapshotBuilder
+from p2pfs.pins.snapshot import SnapshotBuilder
 from tests.sim.nodes.blocks import delete, plant_garbage
 from tests.sim.nodes.buckets import put, with_bucket
 from tests.sim.nodes.clusters import (
@@ -50,8 +50,8 @@ def one_machine(folder, **options):
 
 
 def may_drop(machine, written_at):
-    assert machine.call(machine.services.audit.horizon.advance)
-    return machine.services.audit.horizon.cutoff_at >= written_at
+    assert machine.call(machine.engine.audit.horizon.advance)
+    return machine.engine.audit.horizon.cutoff_at >= written_at
 
 
 def stripe_copies(machine, blocks):
@@ -60,7 +60,7 @@ def stripe_copies(machine, blocks):
 
 def lose_blocks(cluster, count):
     """Remove the first blocks of the only stripe, which no audit repairs. Return its leaves."""
-    cluster[0].call(cluster[0].services.audit.stop)
+    cluster[0].call(cluster[0].engine.audit.stop)
     (stripe,) = stripes_of(cluster, CID(RAW, multihash(SHA2_256, DATA[:LEAF_BYTES])))
     delete(cluster.drives, lambda block, _: block in [*stripe.leaves, *stripe.parity][:count])
     return stripe.leaves
@@ -70,7 +70,7 @@ def lose_blocks(cluster, count):
 def test_the_horizon_stays_before_a_write_whose_commit_waits(folder, verb):
     (_, a, client), written_at = one_machine(folder), []
     DRIVES.observers.append(lambda *_: written_at.append(time.monotonic()))
-    with Gate(a.services.proposer._forward_batcher, "submit") as committing:
+    with Gate(a.engine.proposer._forward_batcher, "submit") as committing:
         writing = in_background(lambda: WRITES[verb](client))
         committing.wait()
         gevent.sleep(6)
@@ -84,7 +84,7 @@ def test_it_stays_before_a_commit_that_may_still_be_applied(folder):
         raise errors.Unreachable("the change may or may not have been applied")
 
     _, a, client = one_machine(folder)
-    upload, written_at, a.services.proposer._forward_batcher.submit = OpenUpload(client), time.monotonic(), submit
+    upload, written_at, a.engine.proposer._forward_batcher.submit = OpenUpload(client), time.monotonic(), submit
     with pytest.raises(errors.Unreachable):
         upload.commit()
     gevent.sleep(6)
@@ -99,13 +99,13 @@ def test_it_stays_before_a_commit_that_waits_for_a_frozen_leader(folder):
 
     cluster, ended = start(folder, [0, 0, 0], cluster__parity="2+1"), []
     cluster.create_bucket("bkt")
-    a, _, leader = sorted(cluster, key=lambda it: it.services.ledger.status().leader == it.services.cluster.id)
+    a, _, leader = sorted(cluster, key=lambda it: it.engine.ledger.status().leader == it.engine.cluster.id)
     upload, stored_at = OpenUpload(NodeClient(str(a.control))), time.monotonic()
     leader.pause()
     in_background(commit)
     while not ended:
         gevent.sleep(0.1)
-        is_protected = time.monotonic() - a.services.replicator.oldest_store_s() < stored_at
+        is_protected = time.monotonic() - a.engine.replicator.oldest_store_s() < stored_at
         assert is_protected or NodeClient(str(a.control)).ledger.rows_at([KEY]) != [None]
 
 
@@ -116,7 +116,7 @@ def test_it_stays_before_a_conversion_but_only_since_its_last_renewal(folder):
     with Gate(Upload, "finish") as converting:
         a.ask("convert", ["file"], parity="2+2")
         converting.wait()
-        written_at, recording = time.monotonic(), Gate(a.services.conversions, "change")
+        written_at, recording = time.monotonic(), Gate(a.subjects.conversions, "change")
         gevent.sleep(3)
         assert may_drop(a, written_at)
         ended_at = time.monotonic()
@@ -127,7 +127,7 @@ def test_it_stays_before_a_conversion_but_only_since_its_last_renewal(folder):
 def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(folder):
     cluster, a, client = one_machine(folder, **SHORT)
     upload = OpenUpload(client, pause_s=1.8)
-    before(a.services.proposer._forward_batcher, "submit", lambda: gevent.sleep(3) or lose_blocks(cluster, 4))
+    before(a.engine.proposer._forward_batcher, "submit", lambda: gevent.sleep(3) or lose_blocks(cluster, 4))
     with pytest.raises(errors.TooFewNodes, match="store it again"):
         upload.commit()
 
@@ -135,7 +135,7 @@ def test_a_lease_runs_from_the_start_of_the_store_not_from_its_end(folder):
 def test_the_stripes_of_a_late_pin_are_checked_again(folder):
     """Meanwhile, the first walk has made the node forget them."""
     (cluster, a, _), lost = one_machine(folder, **SHORT), []
-    before(a.services.replicated_catalog, "publish", lambda: gevent.sleep(5) or lost.extend(lose_blocks(cluster, 2)))
+    before(a.engine.catalog, "publish", lambda: gevent.sleep(5) or lost.extend(lose_blocks(cluster, 2)))
     store(a, DATA)
     assert min(stripe_copies(a, lost)) >= 2
 
@@ -143,7 +143,7 @@ def test_the_stripes_of_a_late_pin_are_checked_again(folder):
 def test_each_upload_of_the_same_content_counts_until_its_own_commit(folder):
     _, a, client = one_machine(folder)
     store(a, DATA, "s3://bkt/late")
-    assert a.services.replicator.relied_s() == 0
+    assert a.engine.replicator.relied_s() == 0
     first, second, written_at = OpenUpload(client), OpenUpload(client), time.monotonic()
     first.commit()
     client.ledger.change(Txn(((KEY, None),)))
@@ -199,7 +199,7 @@ def test_content_for_a_later_request_counts_until_that_or_for_a_minute(folder):
 def test_a_full_catalog_takes_objects(folder, verb):
     _, a, client = one_machine(folder)
     store(a, b"x")
-    a.services.replicated_catalog.catalog.max_records = 1
+    a.engine.catalog.catalog.max_records = 1
     with pytest.raises(errors.NoSpace, match="max_pins"):
         store(a, b"y", "other")
     WRITES[verb](client)
@@ -231,11 +231,11 @@ def test_a_member_that_drains_before_the_pin_arrives_takes_no_block_with_it(fold
     def drain():
         assert len(b.system.blocks) > 1
         b.ask("drain", wait=True)  # no pin names its blocks yet, so it has none to hand over
-        until(lambda: len(a.services.cluster.order(0)) == 1, "the other knows")
-        a.call(a.services.audit.stop)
+        until(lambda: len(a.engine.cluster.order(0)) == 1, "the other knows")
+        a.call(a.engine.audit.stop)
 
     (a, b), content = start(folder, [0, 0], cluster__replicas="1"), leaves(16)
-    before(a.services.replicated_catalog, "publish", drain)
+    before(a.engine.catalog, "publish", drain)
     with pytest.raises(errors.TooFewNodes, match="store it again"):
         store(a, content)
     store(a, content)
@@ -255,7 +255,7 @@ def test_the_blocks_of_a_commit_that_waits_for_longer_than_gc_grace_are_no_garba
         return late.pop()()
 
     _, a, client = one_machine(folder)
-    batcher, upload, late = a.services.proposer._forward_batcher, OpenUpload(client), []
+    batcher, upload, late = a.engine.proposer._forward_batcher, OpenUpload(client), []
     commit, batcher.submit = batcher.submit, submit
     with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):
         upload.commit()
@@ -270,7 +270,7 @@ def test_the_copies_of_a_write_stay_although_its_machine_has_slept(folder, secon
     content = leaf_on(b, c)
     store(a, content if is_shared else b"other", "old", replicas=1)
     cluster.settle()
-    with Gate(a.services.replicated_catalog, "superseding") as pinning:
+    with Gate(a.engine.catalog, "superseding") as pinning:
         storing = in_background(lambda: store(a, content, "new"), a.process)  # the client sleeps too
         pinning.wait()
         with a.process.suspended():
@@ -289,7 +289,7 @@ def test_a_row_is_not_acknowledged_if_a_member_has_left_with_its_block(folder, v
     a, b = cluster = start(folder, [0, 0], cluster__replicas="1")
     cluster.create_bucket("bkt")
     content, client = leaf_on(b), NodeClient(str(a.control))
-    before(a.services.proposer._forward_batcher, "submit", drain)
+    before(a.engine.proposer._forward_batcher, "submit", drain)
     with pytest.raises(errors.TooFewNodes, match="store it again"):
         store(a, content, "s3://bkt/late") if verb == "OBJECT" else WRITES[verb](client, content)
 
@@ -298,7 +298,7 @@ def test_the_stripes_of_a_late_restore_are_checked_again(folder):
     (cluster, a, _), lost = one_machine(folder, **SHORT), []
     store(a, DATA)
     a.ask("remove", "file")
-    before(a.services.replicated_catalog, "publish", lambda: gevent.sleep(5) or lost.extend(lose_blocks(cluster, 2)))
+    before(a.engine.catalog, "publish", lambda: gevent.sleep(5) or lost.extend(lose_blocks(cluster, 2)))
     a.ask("restore", "file")
     assert min(stripe_copies(a, lost)) >= 2
 
@@ -307,7 +307,7 @@ def test_no_garbage_goes_unless_every_member_has_said_which_writes_it_runs(folde
     a, b = cluster = start(folder, [0, 0])
     cluster.settle()
     (block,) = plant_garbage(b.system, 1)
-    with Gate(a.services.replicator, "relied_s"):
+    with Gate(a.engine.replicator, "relied_s"):
         assert "a did not say" in b.ask("gc").held_up and block in b.system.blocks
     until(lambda: not b.ask("gc").held_up, "it has answered")
     assert block not in b.system.blocks
@@ -317,7 +317,7 @@ def test_no_garbage_goes_unless_every_member_has_said_which_writes_it_runs(folde
 def test_a_copy_has_its_replicas_although_its_source_is_deleted_meanwhile(folder, is_part):
     def delete_source():
         assert b.s3("DELETE", "/bkt/source").status == 204
-        b.call(b.services.proposer.refresh)
+        b.call(b.engine.proposer.refresh)
         b.ask("audit", wait=True)
         assert survival(cluster, cid) == (0, 0)
 
@@ -327,14 +327,14 @@ def test_a_copy_has_its_replicas_although_its_source_is_deleted_meanwhile(folder
     cluster.settle()
     if is_part:
         query = {"partNumber": "1", "uploadId": a.s3("POST", "/bkt/copy", query={"uploads": ""}).texts("}UploadId")[0]}
-    before(a.services.proposer._forward_batcher, "submit", delete_source)
+    before(a.engine.proposer._forward_batcher, "submit", delete_source)
     assert a.s3("PUT", "/bkt/copy", b"", query, headers={"x-amz-copy-source": "/bkt/source"}).status == 200
     assert survival(cluster, cid) == (1, 1)
 
 
 def test_copies_and_snapshots_of_unchanged_objects_look_at_no_block(folder):
     (a,) = with_bucket(folder, [0])
-    a.services.uploads.reopen = None
+    a.engine.uploads.reopen = None
     enabled = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
     a.s3("PUT", "/bkt", enabled, {"versioning": ""})
     ids = [a.s3("PUT", "/bkt/source", leaves(2)).headers["x-amz-version-id"] for _ in range(2)]
@@ -377,7 +377,7 @@ def test_an_object_is_not_collected_while_the_ledger_cannot_be_written(folder, s
     cluster, a, _ = one_machine(folder, **SHORT)
     store(a, b"garbage")
     a.cli("rm", "file")
-    garbage, ledger = stored(cluster), a.services.raft_node.ledger
+    garbage, ledger = stored(cluster), a.engine.raft_node.ledger
     assert a.s3("PUT", "/bkt/key", b"the previous version").status == 200
     gevent.sleep(2)
     disk = [fail]
@@ -389,7 +389,7 @@ def test_an_object_is_not_collected_while_the_ledger_cannot_be_written(folder, s
     disk.append(write)
     gevent.sleep(10)
     assert a.s3("GET", "/bkt/key").body == DATA[:size]
-    assert a.services.replicator.relied_s() == 0
+    assert a.engine.replicator.relied_s() == 0
 
 
 def test_a_pin_whose_sync_has_failed_is_not_collected_while_a_crash_could_bring_it_back(folder):

@@ -8,6 +8,7 @@ import time
 import gevent
 import pytest
 
+from devtools.harness.all_verbs import send_raw
 from devtools.sim.cluster import until
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
@@ -44,7 +45,7 @@ def lose_disks(cluster, machine, count=1, is_replaced=False):
 def test_a_store_fails_and_can_be_repeated(folder, disks, is_committing, is_replaced):
     cluster, content = start(folder, disks, **ONE_COPY), leaves(12)
     gevent.sleep(10)
-    step = (cluster[0].services.replicated_catalog, "publish") if is_committing else (Upload, "finish")
+    step = (cluster[0].engine.catalog, "publish") if is_committing else (Upload, "finish")
     before(*step, lambda: lose_disks(cluster, cluster[-1], 1, is_replaced))
     with pytest.raises(errors.TooFewNodes, match="store it again"):
         store(cluster[0], content)
@@ -55,7 +56,7 @@ def test_a_store_fails_and_can_be_repeated(folder, disks, is_committing, is_repl
 @pytest.mark.parametrize(("disks", "parity"), [([3], "off"), ([3], "2+1"), ([1, 1], "off")])
 def test_a_store_with_redundancy_goes_on(folder, disks, parity):
     (a, *_), content = (cluster := start(folder, disks, cluster__parity=parity)), leaves(8)
-    before(a.services.replicated_catalog, "publish", lambda: lose_disks(cluster, cluster[-1]))
+    before(a.engine.catalog, "publish", lambda: lose_disks(cluster, cluster[-1]))
     store(a, content)
     assert read(a, "file") == content
 
@@ -63,7 +64,7 @@ def test_a_store_with_redundancy_goes_on(folder, disks, parity):
 @pytest.mark.parametrize("is_committing", [False, True])
 def test_a_store_whose_stripes_are_lost_fails(folder, is_committing):
     (a,) = cluster = start(folder, [3], cluster__parity="2+1", cluster__replicas="3")  # the root and the map remain
-    step = (a.services.replicated_catalog, "publish") if is_committing else (Upload, "finish")
+    step = (a.engine.catalog, "publish") if is_committing else (Upload, "finish")
     before(*step, lambda: lose_disks(cluster, a, 2, is_replaced=True))
     with pytest.raises(errors.TooFewNodes):
         store(a, leaves(8))
@@ -80,7 +81,7 @@ def test_a_renewal_does_not_hide_the_loss_of_a_stripe(folder):
 def test_a_row_is_not_acknowledged(folder, verb):
     (a,) = cluster = start(folder, [2], **ONE_COPY)
     cluster.create_bucket("bkt")
-    before(a.services.proposer._forward_batcher, "submit", lambda: lose_disks(cluster, a))
+    before(a.engine.proposer._forward_batcher, "submit", lambda: lose_disks(cluster, a))
     with pytest.raises(errors.TooFewNodes, match="store it again"):
         WRITES[verb](NodeClient(str(a.control)))
 
@@ -93,7 +94,7 @@ def test_an_object_whose_block_is_lost_does_not_replace_the_old_one(folder):
     old = client.ledger.rows_at([KEY])
     before(Batch, "commit", lambda: lose_disks(cluster, a))
     with pytest.raises(errors.TooFewNodes, match="store it again"):
-        WRITES["WRITE"](client)
+        WRITES["WRITEOBJECTS"](client)
     assert client.ledger.rows_at([KEY]) == old
 
 
@@ -122,7 +123,7 @@ def test_a_completion_that_can_be_rebuilt_copies_nothing(folder):
     (a,) = cluster = start(folder, [3], cluster__parity="2+1")
     cluster.create_bucket("bkt")
     complete, moves = upload_parts(a, parts := [leaves(20), leaves(4)]), Moves()
-    before(a.services.proposer._forward_batcher, "submit", lambda: lose_disks(cluster, a) or moves.written.clear())
+    before(a.engine.proposer._forward_batcher, "submit", lambda: lose_disks(cluster, a) or moves.written.clear())
     assert b"<ETag>" in complete() and not moves.written
     assert read(a, "s3://bkt/k") == b"".join(parts)
 
@@ -132,16 +133,16 @@ def test_batches_that_hold_all_buffers_end_when_a_member_joins(folder):
     def write():
         client = NodeClient(str(node.control))
         body = object_batch.pack([(os.urandom(8).hex(), os.urandom(60_000)) for _ in range(6)])
-        client._calls.request(client._deadline(), "PUTOBJECTS", "bkt", body=body)
+        send_raw(client, "PUTOBJECTS", "bkt", body=body)
 
     (node,) = cluster = start(folder, [0])
     cluster.create_bucket("bkt")
-    pool = node.services.own_buffers
-    with Gate(node.services.replicator, "put_small", is_after=True):
+    pool = node.engine.own_buffers
+    with Gate(node.engine.replicator, "put_small", is_after=True):
         writes = [in_background(write) for _ in range(pool.limit)]
         until(lambda: pool.in_use == pool.limit, "all buffers are taken")
         cluster.add_machine(0)
-        until(lambda: len(node.services.cluster.order(0)) == 2, "it has joined")
+        until(lambda: len(node.engine.cluster.order(0)) == 2, "it has joined")
     began = time.monotonic()
     for await_write in writes:
         await_write()

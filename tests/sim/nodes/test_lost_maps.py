@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 
 from devtools.sim.cluster import until
-from p2pfs.node.conversion.map_renewal import renew_maps
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.clusters import LEAF_BYTES, await_disk, leaves, read, start, store, stripes_of, verdict
 
@@ -118,17 +117,18 @@ def test_a_loss_that_was_counted_without_some_disks_ends_with_their_return(folde
     for drive in drives:
         a.pull(drive)
     a.start()
-    services, disks = a.services, a.services.disk_manager.disks
+    engine, disks = a.engine, a.engine.disk_manager.disks
     shown = "at-risk" if late == 4 else "lost"  # without any disk, status does not take the audit's word
-    until(lambda: services.audit.lost_pins and services.audit.is_current and verdict(a) == shown, "it is reported")
-    lost = services.audit.lost_pins
-    for worker in (it for it in services.workers if it.name in ("audit", "stripe-audit", "disks", "conversion")):
+    until(lambda: engine.audit.lost_pins and engine.audit.is_current and verdict(a) == shown, "it is reported")
+    lost = engine.audit.lost_pins
+    for worker in (it for it in a.subjects.workers if it.name in ("audit", "stripe-audit", "disks", "conversion")):
         a.call(worker._group.close)
     for drive in drives:
         a.insert(drive)
     until(lambda: a.call(disks.check) or not disks.unavailable(), "the disks are back")
-    a.call(lambda: renew_maps(services))
+    a.call(a.subjects.map_renewal.renew_maps)
     status = a.ask("status")
     assert a.ask("pins")[0].coding == pin.coding and status.verdict == "at-risk" and not status.lost_pins
-    a.call(lambda: renew_maps(dataclasses.replace(services, audit=SimpleNamespace(lost_pins=lost, is_current=True))))
+    outdated = dataclasses.replace(a.subjects.map_renewal, audit=SimpleNamespace(lost_pins=lost, is_current=True))
+    a.call(outdated.renew_maps)
     assert a.ask("pins")[0].coding == pin.coding

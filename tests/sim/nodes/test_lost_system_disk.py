@@ -124,7 +124,7 @@ def test_a_journal_that_is_behind_does_not_displace_the_tail(folder, monkeypatch
     a = filled(folder, 2)
     with monkeypatch.context() as patch:
         patch.setattr(LedgerJournal, "needs_rewrite", False)
-        a.call(a.services.raft_node.ledger.journal.mark_behind)
+        a.call(a.engine.raft_node.ledger.journal.mark_behind)
         write_some(a)
         for number in range(3):
             gevent.sleep(2)
@@ -152,7 +152,7 @@ def test_a_member_that_is_alone_with_a_pin(folder, monkeypatch):
 def test_concurrent_writes_share_a_sync(folder):
     a = filled(folder, 2)
     gevent.joinall([gevent.spawn(put, a, f"many{number}") for number in range(40)], raise_error=True)
-    assert 0 < a.services.raft_node.tail.syncs - 5 < 20
+    assert 0 < a.engine.raft_node.tail.syncs - 5 < 20
 
 
 def test_status_says_when_too_few_disks_take_the_records(folder):
@@ -241,7 +241,7 @@ def test_a_cluster_that_has_just_shrunk_to_one(folder, monkeypatch):
     await_copies(a)
     put(a, "shared")
     b.cli("drain")
-    until(lambda: len(a.services.raft_node.applied.voters) == 1, "it is the only voter")
+    until(lambda: len(a.engine.raft_node.applied.voters) == 1, "it is the only voter")
     gevent.sleep(2)
     with monkeypatch.context() as patch:
         stop_copying(patch)
@@ -270,30 +270,30 @@ def test_a_clock_that_is_set_back(folder, monkeypatch):
 
 def test_a_revocation(folder):
     a = filled(folder, 2)
-    a.cli("forget", "--revoke", id := "a" * len(a.services.cluster.id))
+    a.cli("forget", "--revoke", id := "a" * len(a.engine.cluster.id))
     lose_system_disk(a)
-    assert id in a.services.cluster.membership.revoked
+    assert id in a.engine.cluster.membership.revoked
 
 
 def test_a_forgotten_member(folder):
     a, b = start(folder, [2, 0])
     await_copies(a)
     b.crash()
-    until(lambda: a.services.cluster.dead_members(), "it is dead")
+    until(lambda: a.engine.cluster.dead_members(), "it is dead")
     gevent.sleep(10)
     a.cli("forget", b.name)
     a.crash()
     a.system.wipe()
     a.node_command("restore", "-c", "FILE")
     a.start()
-    assert a.services.cluster.size == 1
+    assert a.engine.cluster.size == 1
 
 
 def test_a_drain(folder):
     a = filled(folder, 3)
     a.ask("drain_disk", str(next(iter(a.bays))))
     lose_system_disk(a)
-    assert [it.mode == ACTIVE for it in a.services.disk_manager.disks.registry.records.values()].count(False) == 1
+    assert [it.mode == ACTIVE for it in a.engine.disk_manager.disks.registry.records.values()].count(False) == 1
 
 
 def test_a_new_disk(folder):

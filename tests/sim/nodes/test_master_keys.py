@@ -53,7 +53,7 @@ def test_the_key_of_a_discarded_history_reaches_all_members(folder):
     await_healthy(*cluster, voters=3)
 
 
-def test_no_key_is_erased_while_a_member_is_away(folder):
+def test_no_key_is_erased_while_a_member_is_dead(folder):
     a, b, c = cluster = with_bucket(folder, [0, 0, 0])
     for words in ("new removed", "new rotated", "rm removed"):
         a.cli("s3", "kms", *words.split())

@@ -5,12 +5,11 @@ import pytest
 
 from devtools.sim.cluster import until
 from p2pfs import errors
-from p2pfs.node.conversion.convert_record import _confirm_replicas
 from tests.sim.nodes.clusters import block_of, kill, leaves, pass_out_after, start, store, survival
 
 
 def fail_disk(_, machine):
-    machine.services.local.store.fault = lambda: "it is read-only"
+    machine.engine.local.store.fault = lambda: "it is read-only"
     gevent.sleep(10)
 
 
@@ -23,7 +22,7 @@ def without_last(folder, nodes, accident, **policy):
     cluster.settle()
     accident(cluster, last)
     pass_out_after()
-    until(lambda: len(a.services.cluster.placement.owners(0, nodes)) < nodes, "it is out")
+    until(lambda: len(a.engine.cluster.placement.owners(0, nodes)) < nodes, "it is out")
     return cluster
 
 
@@ -51,7 +50,9 @@ def test_a_drain_names_the_member_that_it_waits_for(folder, accident):
 def test_a_conversion_does_not_count_its_replicas(folder, accident):
     def confirm():
         try:
-            _confirm_replicas(a.services, [block_of(content)], replicas=3, on_disks=3, mode="verify")
+            a.subjects.conversion_worker._converter._confirm_replicas(
+                [block_of(content)], replicas=3, on_disks=3, mode="verify"
+            )
         except errors.TooFewNodes as error:
             return str(error)
 

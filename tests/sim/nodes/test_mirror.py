@@ -16,7 +16,7 @@ from p2pfs import errors
 from p2pfs.content.reading.reader import Reader
 from p2pfs.ledger.rows import RowKey
 from p2pfs.ledger.storage.writer import Ledger
-from p2pfs.node.mirror import cluster_source, feed, promotion
+from p2pfs.mirror import change_feed, cluster_follower, promotion
 from tests.sim.nodes.buckets import change
 from tests.sim.nodes.clusters import LEAF_BYTES, leaves, read, stop, store
 from tests.sim.nodes.mirrors import Site
@@ -101,14 +101,14 @@ def test_impossible_states_do_not_defeat_a_promotion(folder):
 
 
 def test_a_pin_that_is_stored_again_during_the_round_is_copied(folder):
-    def head(services):
-        page, catalog = honest(services), services.replicated_catalog
+    def head(feed):
+        page, catalog = honest(feed), feed.catalog
         catalog.merge([it._replace(stamp=catalog.stamp()) for it in catalog.run(catalog.catalog.pins)])
         return page
 
     source, mirror = sites(folder)
     store(source.node, b"content")
-    honest, feed.head = feed.head, head
+    honest, change_feed.Feed.head = change_feed.Feed.head, head
     mirror.node.cli("mirror", "add", NAME, source.address, "")
     mirror.sync()
     assert mirror.state.pins == 1
@@ -137,7 +137,7 @@ def test_promotion_in_the_middle_of_a_round_survives_a_kill(folder):
     good = source.versions("docs")
     source.do("PUT", "/docs", VERSIONING, "versioning")
     source.do("PUT", "/docs/earlier", leaves(64))
-    cluster_source.UNIT_BYTES = 64 * LEAF_BYTES  # so that it is copied apart from the others
+    cluster_follower.UNIT_BYTES = 64 * LEAF_BYTES  # so that it is copied apart from the others
     for number in range(400):
         source.do("PUT", f"/docs/later/{number % 300}", b"a")
     mirror.client.sync_mirror(NAME)

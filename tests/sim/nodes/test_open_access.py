@@ -10,7 +10,7 @@ from werkzeug.wrappers import Request
 from devtools.harness.s3 import send
 from devtools.harness.sessions import Caller
 from devtools.sim.machines import S3_PORT
-from p2pfs.gateway.common.authentication import is_from_this_machine
+from p2pfs.gateway.common.token_auth import is_from_this_machine
 from tests.sim.nodes.access import HTTP_PORT, SECRET, http, log_in, new_key, three_nodes
 from tests.sim.nodes.buckets import get, put
 

@@ -5,7 +5,8 @@ import re
 from devtools.harness.s3 import make_key
 from devtools.sim.cluster import until
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.repair.audit.shard_states import HEALTHY
+from p2pfs.health.console_verbs import CLUSTER_SHARDS
+from p2pfs.repair.audit.audit_counts import HEALTHY
 from tests.sim.nodes.clusters import (
     await_healthy,
     gauge,
@@ -59,7 +60,7 @@ def assert_shortage_reported(machine):
     assert (status.left_bytes, status.time_to_go_s) == (0, None)
     with NodeClient(str(machine.control)) as client:
         assert client.room().copies == 2 and client.room().fits > 1_000_000
-        assert HEALTHY not in client.dashboard.shards()
+        assert HEALTHY not in client.transport.call(CLUSTER_SHARDS, None)
     assert "2 of 3 replicas, and no node for a third" in machine.cli("status", code=1).out
     for words in ["status", "--verbose"], ["top"], ["df"], ["explain", "file"]:
         text = machine.cli(*words, code=None).out

@@ -14,8 +14,8 @@ import pytest
 from devtools.sim.cluster import Cluster, until
 from devtools.sim.drives import DRIVES
 from p2pfs.disks.packs import pack_format
-from p2pfs.disks.packs.compaction import Compaction
-from p2pfs.disks.set import rebalance
+from p2pfs.disks.packs.pack_store import Compaction
+from p2pfs.disks.set import pack_walk
 from tests.sim.nodes.clusters import ONE_COPY, collect, read, reasons, start, stop, store_files
 
 
@@ -43,7 +43,7 @@ def test_an_upgraded_cluster_packs_only_after_the_command(folder):
     files |= store_files(a, folder, "new")
     until(lambda: not found(cluster.drives, "blocks/*/*"), "all blocks are packed")
     assert all(are_readable(it, files) for it in cluster) and "disk upgrade" not in a.cli("doctor", code=None).out
-    assert ['"version": 2' in it.read_text() for it in found(cluster.drives, "disk.*")] == [True] * 4
+    assert ['"version": 3' in it.read_text() for it in found(cluster.drives, "disk.*")] == [True] * 4
 
 
 def test_a_data_dir_without_blocks_has_nothing_to_pack(folder):
@@ -96,7 +96,7 @@ def test_the_only_copies_are_readable_at_once_without_the_index(folder, disks):
 
 
 def test_a_drain_goes_through_the_packs_in_order(folder):
-    rebalance.MIN_MOVES, rebalance.WINDOWS_PER_STEP, pack_format.WINDOW_RECORDS = 1, 1, 10
+    pack_walk.MIN_MOVES, pack_walk.WINDOWS_PER_STEP, pack_format.WINDOW_RECORDS = 1, 1, 10
     (a,) = cluster = start(folder, [3])
     files = store_files(a, folder, "files", 120)
     cluster.settle()
@@ -140,7 +140,7 @@ def test_a_repair_does_not_wait_for_the_removals_of_a_drain(folder):
         if not is_added:
             fewest.append(min(sum(it in drive.blocks for drive in left) for it in blocks))
 
-    rebalance.MIN_MOVES = 1
+    pack_walk.MIN_MOVES = 1
     (a,) = cluster = start(folder, [4])
     store_files(a, folder, "files", 120)
     cluster.settle()

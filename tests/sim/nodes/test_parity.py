@@ -68,8 +68,8 @@ def eight_nodes(folder, count):
     cluster, files = coded(folder, [0] * 8, count)
     cluster.create_bucket("bucket")
     await_settled(cluster, files, 2, 2)
-    voters = cluster[0].services.ledger.status().voters
-    return cluster, files, sorted(cluster.machines[1:], key=lambda it: it.services.cluster.id in voters)
+    voters = cluster[0].engine.ledger.status().voters
+    return cluster, files, sorted(cluster.machines[1:], key=lambda it: it.engine.cluster.id in voters)
 
 
 def await_healed(cluster, files, dead, losses):

@@ -14,7 +14,7 @@ from tests.sim.nodes.clusters import blocks_of, kill, layout, leaves, names, sta
 
 def without_repair(*machines):
     for machine in machines:
-        machine.services.audit.resync._fetch = lambda live: gevent.sleep(HOUR_S)
+        machine.engine.audit.resync._fetch = lambda live: gevent.sleep(HOUR_S)
 
 
 def with_removed_file(folder, size, replicas=2, **options):
@@ -38,7 +38,7 @@ def test_a_restore_adds_nothing_to_a_single_replica(folder):
 def test_a_copy_on_a_member_that_drains_does_not_count(folder):
     (a, b, c), blocks = with_removed_file(folder, 3)
     c.ask("drain")
-    until(lambda: len(a.services.cluster.order(0)) == 2, "the others know")
+    until(lambda: len(a.engine.cluster.order(0)) == 2, "the others know")
     assert least_copies([a, b], blocks) == 1
     assert a.ask("restore", "file") and least_copies([a, b], blocks) == 2
 
@@ -49,7 +49,7 @@ def test_a_restore_names_a_block_without_a_quorum_and_one_that_is_missing(folder
 
     cluster, (_, leaf, *_) = with_removed_file(folder, 2)
     (a, b), cid = cluster, CID(RAW, leaf)
-    b.services.local.store.put = b.services.local.store.put_many = refuse
+    b.engine.local.store.put = b.engine.local.store.put_many = refuse
     delete([b.system], lambda block, _: block == leaf)
     with pytest.raises(errors.TooFewNodes, match=f"1 of the 2 nodes needed took {cid}"):
         a.ask("restore", "file")
@@ -79,7 +79,7 @@ def test_only_a_long_store_looks_for_lost_replicas_and_replaces_them(folder, sec
 def test_the_quorum_grows_when_a_member_joins_during_a_store(folder, replicas):
     def join():
         without_repair(cluster.add_machine())
-        until(a.services.cluster.live_peers, "they have met")
+        until(a.engine.cluster.live_peers, "they have met")
 
     (a,) = cluster = start(folder, [0])
     before(Ingest, "renew", join)
@@ -89,8 +89,8 @@ def test_the_quorum_grows_when_a_member_joins_during_a_store(folder, replicas):
 
 def test_so_does_the_quorum_of_its_pin(folder):
     (a,) = cluster = start(folder, [0])
-    before(Ingest, "renew", lambda: cluster.add_machine() and until(a.services.cluster.live_peers, "they have met"))
-    before(a.services.replicated_catalog, "publish", lambda: kill(cluster, cluster[1]))
+    before(Ingest, "renew", lambda: cluster.add_machine() and until(a.engine.cluster.live_peers, "they have met"))
+    before(a.engine.catalog, "publish", lambda: kill(cluster, cluster[1]))
     with pytest.raises(errors.TooFewNodes, match="0 of the 1 other nodes needed took its pin"):
         store(a, leaves(1))
 
@@ -98,7 +98,7 @@ def test_so_does_the_quorum_of_its_pin(folder):
 def test_blocks_stay_if_the_own_catalog_is_full_because_others_may_have_the_pin(folder):
     a, b = cluster = start(folder, [0, 0])
     without_repair(a, b)
-    catalog = a.services.replicated_catalog
+    catalog = a.engine.catalog
     before(catalog, "merge", lambda: setattr(catalog.catalog, "max_records", 0))
     with pytest.raises(errors.NoSpace, match="catalog"):
         store(a, leaves(2))

@@ -1,7 +1,6 @@
 """The races that the invariants of docs/internals/REMOVAL.md prevent."""
 
 import contextlib
-import json
 
 import gevent
 import pytest
@@ -11,13 +10,15 @@ from devtools.sim.cluster import DAY_S, HOUR_S, MINUTE_S, Cluster, pass_time, un
 from devtools.sim.drives import DRIVES
 from devtools.sim.gate import Gate, before
 from devtools.sim.loop import in_background
+from p2pfs import errors
 from p2pfs.disks.index.live_block import Proposal
 from p2pfs.formats.ipld.multihash import matches
 from p2pfs.formats.placement import Candidate, Placement
 from p2pfs.gateway.common.node_client import NodeClient
+from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
 from p2pfs.repair.mark import live_set
 from p2pfs.repair.mark.walk import MarkCache
-from p2pfs.repair.removal import Hold
+from p2pfs.repair.removal_rule import Hold
 from tests.sim.nodes.blocks import flip_bit
 from tests.sim.nodes.buckets import by_role, put, with_bucket, without_rows
 from tests.sim.nodes.catalogs import hide_oldest_of_three_pins
@@ -32,7 +33,7 @@ def test_the_second_replica_of_a_running_store_stays_although_an_older_pin_wants
     cluster, content = start(folder, [0, 0, 0]), leaves(4)
     store(cluster[0], content, "old", replicas=1)
     cluster.settle()
-    with Gate(cluster[0].services.replicated_catalog, "superseding") as pinning:
+    with Gate(cluster[0].engine.catalog, "superseding") as pinning:
         storing = in_background(lambda: store(cluster[0], content, "new"))
         pinning.wait()
         count = copies(cluster)
@@ -46,7 +47,7 @@ def test_audit_reports_the_surplus_replicas_that_it_has_removed(folder):
     cluster = start(folder, [0, 0])
     promise(cluster, store(cluster[0], leaves(12)).cid)
     cluster.settle()
-    cluster[0].services.audit.horizon.request = lambda: None  # so that they wait for the command
+    cluster[0].engine.audit.horizon.request = lambda: None  # so that they wait for the command
     cluster.add_machine()
     gevent.sleep(10)
     count = len(cluster[0].system.blocks)
@@ -118,7 +119,7 @@ def test_second_copies_stay_until_a_new_member_has_its_own(folder, setting, poli
     for cid in cids:
         promise(cluster, cid, disks, 0)
     newcomer = cluster.add_machine(2)
-    with Gate(newcomer.services.audit.resync, "_fetch_all"):
+    with Gate(newcomer.engine.audit.resync, "_fetch_all"):
         gevent.sleep(30)
     cluster.settle()
     until(lambda: copies(cluster) == len(cids) * (disks + 1), "the surplus copies are gone")
@@ -127,7 +128,7 @@ def test_second_copies_stay_until_a_new_member_has_its_own(folder, setting, poli
 def test_a_disk_is_drained_although_a_new_member_takes_nothing(folder):
     cluster = start(folder, [3])
     promise(cluster, store(cluster[0], leaves(6)).cid, 1, 0)
-    with Gate(cluster.add_machine().services.audit.resync, "_fetch_all"):
+    with Gate(cluster.add_machine().engine.audit.resync, "_fetch_all"):
         gevent.sleep(5)
         until(lambda: cluster[0].ask("drain_disk", str(next(iter(cluster[0].bays)))).mode == "drained", "it is drained")
 
@@ -136,8 +137,8 @@ def test_blocks_that_wait_for_the_horizon_count_as_not_rebalanced(folder):
     cluster = start(folder, [2])
     promise(cluster, store(cluster[0], leaves(12)).cid, 1, 0)
     cluster.settle()
-    manager = cluster[0].services.disk_manager
-    with Gate(cluster[0].services.audit.horizon, "advance") as advancing:
+    manager = cluster[0].engine.disk_manager
+    with Gate(cluster[0].engine.audit.horizon, "advance") as advancing:
         new = cluster.add_drive(cluster[0])
         cluster[0].reload()
         advancing.wait()
@@ -154,13 +155,13 @@ def ready_to_hand_over(folder):
     promise(cluster, cid, 0, 0)
     cluster.settle()
     for machine, other in zip(cluster, cluster.machines[::-1], strict=True):
-        services = machine.services
-        machine.call(lambda it=services: it.local.put(cid.multihash, memoryview(content)))
-        machine.call(services.audit.horizon.advance)
-        services.cluster._placement = Placement([Candidate(other.services.cluster.id, 1, "")])
+        engine = machine.engine
+        machine.call(lambda it=engine: it.local.put(cid.multihash, memoryview(content)))
+        machine.call(engine.audit.horizon.advance)
+        engine.cluster._placement = Placement([Candidate(other.engine.cluster.id, 1, "")])
 
     def remove(machine):
-        holds = machine.call(lambda: machine.services.audit.remover.remove([Proposal(cid.multihash)])).holds
+        holds = machine.call(lambda: machine.engine.audit.remover.remove([Proposal(cid.multihash)])).holds
         return next(iter(holds.values()), None)
 
     return cluster, remove
@@ -169,7 +170,7 @@ def ready_to_hand_over(folder):
 @pytest.mark.parametrize("step", ["_find", "_confirm", "_discard"])
 def test_of_two_nodes_that_count_on_each_other_one_keeps_its_copy(folder, step):
     cluster, remove = ready_to_hand_over(folder)
-    with Gate(cluster[0].services.audit.remover, step) as first:
+    with Gate(cluster[0].engine.audit.remover, step) as first:
         removing = in_background(lambda: remove(cluster[0]))
         first.wait()
         holds = [remove(cluster[1])]
@@ -179,10 +180,10 @@ def test_of_two_nodes_that_count_on_each_other_one_keeps_its_copy(folder, step):
 
 def test_nothing_is_removed_by_a_view_of_an_older_generation(folder):
     cluster, remove = ready_to_hand_over(folder)
-    with Gate(cluster[0].services.audit.remover, "_discard") as discarding:
+    with Gate(cluster[0].engine.audit.remover, "_discard") as discarding:
         removing = in_background(lambda: remove(cluster[0]))
         discarding.wait()
-        cluster[0].services.cluster._placement = Placement([Candidate(cluster[0].services.cluster.id, 1, "")])
+        cluster[0].engine.cluster._placement = Placement([Candidate(cluster[0].engine.cluster.id, 1, "")])
     assert removing() is Hold.CHANGED and copies(cluster) == 2
 
 
@@ -205,10 +206,10 @@ def test_a_walk_without_the_rows_does_not_take_the_replicas_of_objects_for_surpl
     put(cluster[0], "key", content)
     promise(cluster, cid)
     gevent.sleep(10)
-    assert follower.call(follower.services.audit.horizon.advance)
+    assert follower.call(follower.engine.audit.horizon.advance)
     with without_rows(follower):
         gevent.sleep(10)
-        assert follower.services.audit.surplus.blocks
+        assert follower.engine.audit.surplus.blocks
     cluster.settle()
 
 
@@ -217,13 +218,14 @@ def test_a_replica_stays_while_its_pin_is_on_the_other_side_of_a_partition(folde
     store(a, content := leaf_on(c, d), "old", replicas=1)
     cluster.settle()
     with contextlib.ExitStack() as stack:
-        before(a.services.replicated_catalog, "publish", lambda: stack.enter_context(cluster.partition([a, b])))
-        promise(cluster, store(a, content, "new").cid)
+        before(a.engine.catalog, "publish", lambda: stack.enter_context(cluster.partition([a, b])))
+        with pytest.raises(errors.TooFewNodes):  # but the pin stays, and a node of 0.9.0 would acknowledge it
+            store(a, content, "new")
         gevent.sleep(20)
         pass_time(HOUR_S + MINUTE_S)
         d.ask("audit", wait=True)
         gevent.sleep(15)
-        assert d.services.audit.surplus.blocks == 1
+        assert d.engine.audit.surplus.blocks == 1
 
 
 def test_a_walk_of_a_damaged_catalog_removes_no_replica(folder):
@@ -235,13 +237,13 @@ def test_a_walk_of_a_damaged_catalog_removes_no_replica(folder):
     hide_oldest_of_three_pins(b)
     b.ask("gc")
     gevent.sleep(15)
-    assert b.services.replicated_catalog.catalog.quarantined
+    assert b.engine.catalog.catalog.quarantined
     cluster.settle()
 
 
 def advance(machine):
     gevent.sleep(10)
-    assert machine.call(machine.services.audit.horizon.advance)
+    assert machine.call(machine.engine.audit.horizon.advance)
 
 
 def test_a_snapshot_keeps_its_replicas_if_the_object_is_deleted_during_a_walk(folder):
@@ -268,10 +270,10 @@ def test_a_renamed_pin_keeps_its_replica_on_a_member_that_gets_only_the_tombston
     store(a, content := leaf_on(a, c), "one", replicas=1)
     promise(cluster, store(a, content, "two").cid)
     advance(c)
-    c.services.replicated_catalog.catalog.max_records, client = 2, NodeClient(str(a.control))
-    client._calls.request(client._deadline(), "REPIN", body=json.dumps({"name": "two", "to": "new"}).encode())
+    c.engine.catalog.catalog.max_records, client = 2, NodeClient(str(a.control))
+    client._call(REPIN, RepinRequest("two", "admin", to="new"))
     gevent.sleep(40)
-    assert c.services.audit.surplus.blocks == 1
+    assert c.engine.audit.surplus.blocks == 1
 
 
 def test_a_surplus_block_of_a_stripe_goes_again_if_it_comes_back(folder):
@@ -281,14 +283,14 @@ def test_a_surplus_block_of_a_stripe_goes_again_if_it_comes_back(folder):
     other = next(it for it in cluster if block not in it.system.blocks)
     for _ in range(2):
         cluster.settle()
-        other.call(lambda: other.services.local.put(block, memoryview(leaf)))
+        other.call(lambda: other.engine.local.put(block, memoryview(leaf)))
         pass_time(HOUR_S + MINUTE_S)
         until(lambda: block not in other.system.blocks, "it is removed", 20 * MINUTE_S)
 
 
 def test_the_metadata_is_verified_once_for_garbage_and_surplus(folder):
     (a,) = start(folder, [0])
-    live_set, checks = a.services.audit.live_set, []
+    live_set, checks = a.engine.audit.live_set, []
     live_set._gc_roots.check_complete = lambda: checks.append("ledger")
     for walks in (1, 2):
         a.ask("gc")
@@ -299,7 +301,7 @@ def test_the_metadata_is_verified_once_for_garbage_and_surplus(folder):
 
 def test_the_horizon_gives_up_on_an_audit_that_is_stuck(folder):
     (a,) = start(folder, [0])
-    audit = a.services.audit
+    audit = a.engine.audit
     with Gate(audit.passes, "run"):
         store(a, b"new")
         assert not a.call(lambda: audit.horizon.advance(5))
@@ -313,13 +315,13 @@ def test_a_walk_that_gives_up_the_index_voids_the_horizon_at_once(folder):
     promise(cluster, store(a, content, "two").cid)
     c.ask("gc")
     advance(c)
-    audit, live_set.MIN_INDEXED_BLOCKS = c.services.audit, 1000  # as if the set had shrunk below it
-    c.services.replicated_catalog.catalog.max_records, client = 2, NodeClient(str(a.control))
+    audit, live_set.MIN_INDEXED_BLOCKS = c.engine.audit, 1000  # as if the set had shrunk below it
+    c.engine.catalog.catalog.max_records, client = 2, NodeClient(str(a.control))
     with Gate(audit.live_set._index, "remove") as removing:
         with Gate(audit.live_set.walks, "mark_live") as marking:
             c.ask("audit", wait=False)
             marking.wait()
-            client._calls.request(client._deadline(), "REPIN", body=json.dumps({"name": "two", "to": "new"}).encode())
+            client._call(REPIN, RepinRequest("two", "admin", to="new"))
             gevent.sleep(3)
         removing.wait()
         c.call(lambda: audit.remover.remove([Proposal(block_of(content))]))

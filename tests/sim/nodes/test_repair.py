@@ -30,7 +30,7 @@ def filled(folder, machines):
 
 
 def fetched(machines):
-    return sum(it.services.audit.resync.fetched_blocks for it in machines)
+    return sum(it.engine.audit.resync.fetched_blocks for it in machines)
 
 
 def test_a_join_moves_what_the_new_member_owns_and_nothing_else(folder):

@@ -59,10 +59,10 @@ def test_an_interrupted_mark_collects_only_garbage(folder, accident, stop_at):
     a.start()
     if accident == "progress":  # the test has asked for the first one too
         begin_walk(a)
-    until(lambda: a.services.audit.passes.walked_at > 0, "the mark has ended")
+    until(lambda: a.engine.audit.passes.walked_at > 0, "the mark has ended")
     assert marked.count(marked[0]) == (1 if accident == "none" else 2)
     assert len(pins(a)) == COUNT + 1 and has_objects(a, COUNT + 1)
-    assert a.call(lambda: a.services.audit.live_set.look_up(stored(cluster))).keys() == stored(cluster)
+    assert a.call(lambda: a.engine.audit.live_set.look_up(stored(cluster))).keys() == stored(cluster)
     for _ in range(5):
         pass_time(DAY_S / 2)
     assert block_of(b"garbage") not in stored(cluster)
@@ -75,11 +75,11 @@ def test_a_resumed_mark_of_a_damaged_catalog_loses_no_pin(folder, is_rebuilt):
     pass_time(1.1 * DAY_S)
     walk.SAVE_S = 0
     hide_oldest_of_three_pins(a)
-    with Gate(a.services.audit.live_set.walks, "mark_live", is_after=True) as gate:
+    with Gate(a.engine.audit.live_set.walks, "mark_live", is_after=True) as gate:
         begin_walk(a)
         gate.wait()
         if is_rebuilt:
-            a.call(a.services.replicated_catalog.check)
+            a.call(a.engine.catalog.check)
         a.crash()
     a.start()
     gevent.sleep(30)

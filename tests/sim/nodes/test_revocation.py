@@ -14,7 +14,7 @@ from devtools.sim.safeguards import Safeguard
 from p2pfs import errors
 from p2pfs.access import revoker
 from p2pfs.ledger.raft_node import RaftNode
-from p2pfs.node.mirror.view import as_of_text
+from p2pfs.mirror.copy_reader import as_of_text
 from p2pfs.shares.dead_links import LINKS
 from tests.sim.nodes.access import KINDS, NotAcknowledged, http, log_in, removed_key, three_nodes
 from tests.sim.nodes.buckets import by_role, put
@@ -125,7 +125,7 @@ def test_nothing_works_after_its_end(folder, seed):
 SAFEGUARDS = {
     "recall": ("access.revoker", "        self._outdate_caches()\n", ""),
     "expiry": ("access.revoker", "(left_s := expiry_s - since_boot_s()) > 0", "left_s := 0"),
-    "doubt": ("gateway.common.authentication", "principal.doubt and not is_for_status", "False"),
+    "doubt": ("gateway.common.token_auth", "principal.doubt and not is_for_status", "False"),
     "logout": ("access.revoker", "self._has_row(logout_key(cookie, expires))", "False"),
     "links": ("shares.dead_links", "if not self._index:", "if True:"),
 }
@@ -295,10 +295,10 @@ def test_a_node_without_a_complete_ledger_ends_links_too(folder, monkeypatch):
     a, b, _ = three_nodes(folder)
     store(a, b"1", "report")
     link = a.ask("share", "report")
-    until(lambda: b.services.raft_node.summary(LINKS).get(""), "b has the link")
+    until(lambda: b.engine.raft_node.summary(LINKS).get(""), "b has the link")
     with monkeypatch.context() as patch:
         is_complete = RaftNode.is_complete.fget
-        patch.setattr(RaftNode, "is_complete", property(lambda it: it is not b.services.raft_node and is_complete(it)))
+        patch.setattr(RaftNode, "is_complete", property(lambda it: it is not b.engine.raft_node and is_complete(it)))
         b.ask("remove", "report")
         store(b, b"2", "report")
     assert http(a, "GET", link.path).status == 404

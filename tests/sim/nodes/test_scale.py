@@ -65,7 +65,7 @@ def test_writes_cost_the_same_in_a_shard_with_100_times_the_objects(folder, disk
     assert not sparse["walks"] and sparse["index rows"]
     assert all(dense[name] <= 1.2 * sparse[name] for name in dense), (sparse, dense)
     await_healthy(*cluster)
-    assert sum(it.services.audit.stripes.counts.stripes for it in cluster) == (117 if kind == "stripe" else 0)
+    assert sum(it.engine.audit.stripes.counts.stripes for it in cluster) == (117 if kind == "stripe" else 0)
 
 
 def test_steady_deletes_cause_one_walk_a_day_and_their_space_comes_back(folder):
@@ -103,7 +103,7 @@ def test_a_start_after_a_crash_neither_walks_nor_looks_for_each_file(folder):
     b.start()
     await_healthy(*cluster)
     assert not work["walks"] and work["file lookups"] < 15
-    assert b.call(lambda: b.services.audit.live_set.look_up(stored(cluster))).keys() == stored(cluster)
+    assert b.call(lambda: b.engine.audit.live_set.look_up(stored(cluster))).keys() == stored(cluster)
 
 
 def test_the_saved_set_of_a_discarded_history_is_not_used(folder):
@@ -119,8 +119,8 @@ def test_the_saved_set_of_a_discarded_history_is_not_used(folder):
         until(lambda: get(a, "early") == b"content", "it has the other history")
         a.crash()
     a.start()
-    until(lambda: a.services.audit.is_current, "it has compared")
-    assert a.call(lambda: a.services.audit.live_set.look_up([block_of(b"content")]))
+    until(lambda: a.engine.audit.is_current, "it has compared")
+    assert a.call(lambda: a.engine.audit.live_set.look_up([block_of(b"content")]))
 
 
 @pytest.mark.parametrize("is_removed", [True, False])
@@ -131,7 +131,7 @@ def test_only_content_that_is_still_there_is_reported_as_lost(folder, is_removed
     remove(a, "key" if is_removed else "key0")
     delete(cluster.drives, lambda block, _: block == block_of(content))
     with Gate(live_set.LiveSet, "walk") as walking:
-        a.call(lambda: a.services.local.have([block_of(content)]))
+        a.call(lambda: a.engine.local.have([block_of(content)]))
         walking.wait()
         assert verdict(a) != "lost"
     until(lambda: verdict(a) == ("healthy" if is_removed else "lost"), "the walk has decided")
@@ -162,7 +162,7 @@ def test_a_small_object_gets_no_copy_that_is_removed_again(folder):
 def test_repair_holds_back_while_a_client_uses_any_member(folder):
     def rate_mib():
         gevent.sleep(30)
-        return b.call(lambda: b.services.audit.pace.rate) // 1024**2
+        return b.call(lambda: b.engine.audit.pace.rate) // 1024**2
 
     (a, b), rates = start(folder, [0, 0]), []
     a.ask("store", PausingSource(leaves(8), 6 * LEAF_BYTES, lambda: rates.append(rate_mib())))
@@ -209,7 +209,7 @@ def test_a_large_catalog_is_verified_once_a_day(folder):
     (a,), checks, replicated_catalog.MAX_HOURLY_CHECKED_PINS = start(folder, [0]), [], 0
     await_healthy(a)
     gevent.sleep(5)  # the first walk has a check of its own
-    a.services.replicated_catalog.check = lambda: checks.append(1)
+    a.engine.catalog.check = lambda: checks.append(1)
     for hour in range(26):
         store(a, b"content", str(hour))
         pass_time(HOUR_S + 60)

@@ -81,7 +81,7 @@ def test_an_idle_node_touches_no_disk_between_two_windows(folder):
     cluster, _ = sleepy(folder)
     store(cluster[0], b"leaves a gap in a pack", "removed")
     cluster[0].cli("rm", "removed")
-    cluster[0].call(cluster[0].services.replicated_catalog.check)  # the simulation dates the journal at its first sync
+    cluster[0].call(cluster[0].engine.catalog.check)  # the simulation dates the journal at its first sync
     gevent.sleep(60)
     touches = Touches(*cluster)
     for _ in range(3):
@@ -114,7 +114,7 @@ def test_a_member_that_is_off_keeps_no_disk_awake_once_it_is_replaced(folder):
     gevent.sleep(70)
     assert not touches
     saved = next(it for it in load_members(a.system.path) if it.name == c.name)
-    assert saved.dead_s >= a.services.cluster.out_after_s
+    assert saved.dead_s >= a.engine.cluster.out_after(saved)
 
 
 def test_the_scrub_and_the_collection_keep_up_in_the_windows(folder):

@@ -16,7 +16,7 @@ def versioned(folder):
 
 def test_versions_and_conditions_need_no_upload_of_their_own(folder):
     a, _ = versioned(folder)
-    a.services.uploads.open_upload = None
+    a.engine.uploads.open_upload = None
     first = a.s3("PUT", "/bkt/key", b"first", headers={"if-none-match": "*"})
     second = a.s3("PUT", "/bkt/key", b"second", headers={"if-match": first.headers["etag"]})
     third = a.s3("PUT", "/bkt/key", b"third")
@@ -28,7 +28,7 @@ def test_versions_and_conditions_need_no_upload_of_their_own(folder):
 @pytest.mark.parametrize(("headers", "status", "left"), [({}, 200, b"mine"), ({"if-none-match": "*"}, 412, b"rival")])
 def test_a_rival_is_noticed_before_and_after_the_node_has_read_the_key(folder, is_planned, headers, status, left):
     a, b = versioned(folder)
-    step = (a.services.proposer, "commit_all") if is_planned else (a.services.objects, "try_puts")
+    step = (a.engine.proposer, "commit_all") if is_planned else (a.subjects.objects, "try_puts")
     before(*step, lambda: b.s3("PUT", "/bkt/key", b"rival"))
     assert a.s3("PUT", "/bkt/key", b"mine", headers=headers).status == status
     assert b.s3("GET", "/bkt/key").body == left

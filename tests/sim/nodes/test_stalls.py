@@ -12,7 +12,7 @@ from tests.sim.nodes.clusters import leaves, start, store
 def test_a_node_that_was_frozen_during_a_pass_repairs_again_within_minutes(folder):
     cluster = start(folder, [0])
     cluster.settle()
-    with Gate(cluster[0].services.audit.passes, "check_new_pins") as checking:
+    with Gate(cluster[0].engine.audit.passes, "check_new_pins") as checking:
         store(cluster[0], leaves(1), "first")
         checking.wait()
         pass_time(20 * DAY_S)
@@ -42,7 +42,7 @@ def test_a_request_that_a_shutdown_ends_gets_503(folder):
     cluster = start(folder, [0])
     cluster.create_bucket("bucket")
     until(lambda: cluster[0].s3("PUT", "/bucket/first", b"x").status == 200, "it takes objects")
-    with Gate(cluster[0].services.proposer._forward_batcher, "submit") as committing:
+    with Gate(cluster[0].engine.proposer._forward_batcher, "submit") as committing:
         putting = in_background(lambda: cluster[0].s3("PUT", "/bucket/second", b"x"))
         committing.wait()
         stopping = in_background(cluster[0].stop)

@@ -39,7 +39,7 @@ def coded(folder, disks, count, parity="2+1"):
 
 def believe(machine, owners):
     """Give a node a view in which only these machines own blocks."""
-    machine.services.cluster._placement = Placement([Candidate(it.services.cluster.id, 1, "") for it in owners])
+    machine.engine.cluster._placement = Placement([Candidate(it.engine.cluster.id, 1, "") for it in owners])
 
 
 def test_each_block_is_written_once_however_many_members_repair(folder):
@@ -77,7 +77,7 @@ def test_nothing_is_dropped_from_a_stripe_that_cannot_be_read(folder):
     newcomer = cluster.add_machine()
     for _ in range(2):
         pass_out_after()
-        cluster[0].call(cluster[0].services.audit.horizon.advance)  # so that only the rule for stripes keeps them
+        cluster[0].call(cluster[0].engine.audit.horizon.advance)  # so that only the rule for stripes keeps them
         cluster[0].ask("audit", wait=True)
     assert cluster[0].ask("status").stripes.survival.disks == -1
     assert last_blocks & newcomer.system.blocks.keys() and not moves.removed
@@ -97,7 +97,7 @@ def test_surplus_blocks_go_while_a_member_is_dead(folder):
 def test_members_with_different_views_keep_the_stripes_safe_and_converge(folder, seed):
     (cluster, cid), rng = coded(folder, [0] * 4, 6), random.Random(seed)
     before, moves = layout(cluster), Moves()
-    true = [it.services.cluster.placement for it in cluster]
+    true = [it.engine.cluster.placement for it in cluster]
     promise(cluster, cid)
     DELAYS.slow_worker = "stripe-repair"
     for number in range(4):  # at first each takes itself for the one that leaves
@@ -106,12 +106,12 @@ def test_members_with_different_views_keep_the_stripes_safe_and_converge(folder,
         audit_all(cluster)
         gevent.sleep(3)
         for machine in cluster:
-            machine.services.audit.horizon.request()
+            machine.engine.audit.horizon.request()
         gevent.sleep(1)
         audit_all(cluster)
     assert moves.removed or seed, "with some seeds, the views never allow a removal"
     for machine, placement in zip(cluster, true, strict=True):
-        machine.services.cluster._placement = placement
+        machine.engine.cluster._placement = placement
     gevent.sleep(3)
     audit_all(cluster)  # no change of the members has told the nodes to look again
     cluster.settle()
@@ -125,16 +125,16 @@ def test_of_two_holders_that_count_on_each_other_one_keeps_its_block(folder, ste
     ((_, data, (block,), _),) = stripes_of(cluster, cid)
     holder = next(it for it in cluster if block in it.system.blocks)
     spare = next(it for it in cluster if it.system.blocks.keys().isdisjoint([*data, block]))
-    spare.call(lambda: spare.services.local.put(block, memoryview(holder.system.read(block))))
+    spare.call(lambda: spare.engine.local.put(block, memoryview(holder.system.read(block))))
     for machine in (holder, spare):
-        machine.call(machine.services.audit.horizon.advance)
+        machine.call(machine.engine.audit.horizon.advance)
     for machine in (holder, spare):
         believe(machine, [it for it in cluster if it is not machine])
 
     def remove(machine):
-        return not machine.call(lambda: machine.services.audit.remover.remove([Proposal(block)])).holds
+        return not machine.call(lambda: machine.engine.audit.remover.remove([Proposal(block)])).holds
 
-    with Gate(holder.services.audit.remover, step) as first:
+    with Gate(holder.engine.audit.remover, step) as first:
         removing = in_background(lambda: remove(holder))
         first.wait()
         is_removed = remove(spare)
@@ -144,14 +144,14 @@ def test_of_two_holders_that_count_on_each_other_one_keeps_its_block(folder, ste
 def test_second_copies_stay_while_another_member_has_two_blocks_of_the_stripe_on_one_disk(folder):
     def copy_to_both_disks(machine):
         for block, data in {it: drive.read(it) for drive in machine.drives for it in blocks & {*drive.blocks}}.items():
-            machine.call(functools.partial(machine.services.stripes.here.put_replicas, block, memoryview(data), 2))
+            machine.call(functools.partial(machine.engine.stripes.here.put_replicas, block, memoryview(data), 2))
 
     a, b = cluster = start(folder, [2, 2], cluster__parity="2+2")
     cid = store(a, leaves(2)).cid
     cluster.settle()
     (stripe,) = stripes_of(cluster, cid)
     blocks = {*stripe.leaves, *stripe.parity}
-    with Gate(b.services.audit.stripes._mover, "arrange"):
+    with Gate(b.engine.audit.stripes._mover, "arrange"):
         copy_to_both_disks(a)
         copy_to_both_disks(b)
         delete([*b.bays.values()][:1], lambda block, _: block in blocks)

@@ -18,8 +18,8 @@ def test_a_drain_keeps_the_replicas_of_a_pin_that_its_audit_has_not_seen_yet(fol
     cluster, content = start(folder, [0, 0, 0]), leaves(12)
     store(cluster[0], content, "old", replicas=1)
     cluster.settle()
-    with Gate(cluster[1].services.audit.resync, "_fetch_all"), Gate(cluster[2].services.audit.resync, "_fetch_all"):
-        with Gate(cluster[0].services.audit.passes, "run", is_after=True) as long_pass:
+    with Gate(cluster[1].engine.audit.resync, "_fetch_all"), Gate(cluster[2].engine.audit.resync, "_fetch_all"):
+        with Gate(cluster[0].engine.audit.passes, "run", is_after=True) as long_pass:
             cluster[0].ask("audit", wait=False)
             long_pass.wait()
             promise(cluster, store(cluster[0], content, "new").cid)
@@ -35,7 +35,7 @@ def test_a_disk_with_replicas_in_stripes_is_drained_although_a_new_member_takes_
     promise(cluster, store(cluster[0], content, "replicated").cid, 1, 0)
     cluster.settle()
     newcomer = cluster.add_machine()
-    with Gate(newcomer.services.local, "put"), Gate(newcomer.services.audit.resync, "_fetch_all"):
+    with Gate(newcomer.engine.local, "put"), Gate(newcomer.engine.audit.resync, "_fetch_all"):
         gevent.sleep(5)
         until(lambda: cluster[0].ask("drain_disk", str(next(iter(cluster[0].bays)))).mode == "drained", "it is drained")
 
@@ -44,7 +44,7 @@ def test_the_live_set_has_its_blocks_while_a_walk_replaces_it(folder):
     cluster = start(folder, [0])
     block = store(cluster[0], leaves(1)).cid.multihash
     cluster.settle()
-    live_set = cluster[0].services.audit.live_set
+    live_set = cluster[0].engine.audit.live_set
     with Gate(live_set.table, "find") as finding:
         looking = in_background(lambda: cluster[0].call(lambda: live_set.look_up([block])))
         finding.wait()
@@ -59,7 +59,7 @@ def test_the_live_set_has_its_blocks_while_a_walk_replaces_it(folder):
 def test_a_drain_ends_while_a_store_runs(folder):
     cluster, content = start(folder, [0, 0, 0, 0]), leaves(6)
     promise(cluster, store(cluster[1], content, "coded", parity="2+1").cid)
-    with Gate(cluster[1].services.replicated_catalog, "superseding") as pinning:
+    with Gate(cluster[1].engine.catalog, "superseding") as pinning:
         storing = in_background(lambda: store(cluster[1], content, "replicated"))
         pinning.wait()
         until(lambda: cluster[0].ask("drain", wait=False).is_drained, "it is drained", seconds=20)
@@ -73,9 +73,9 @@ def test_surplus_replicas_go_although_a_member_with_a_failed_disk_takes_no_pins(
     cluster = start(folder, [0, 0, 0])
     promise(cluster, store(cluster[0], leaves(12)).cid)
     cluster.settle()
-    cluster[2].services.local.store.fault = lambda: "the file system is read-only"
-    cluster[2].services.replicated_catalog.catalog.merge = refuse
-    until(lambda: any(it.fault for it in cluster[0].services.cluster.members()), "the fault is known")
+    cluster[2].engine.local.store.fault = lambda: "the file system is read-only"
+    cluster[2].engine.catalog.catalog.merge = refuse
+    until(lambda: any(it.fault for it in cluster[0].engine.cluster.members()), "the fault is known")
     store(cluster[0], b"a pin that it lacks", "small")
     before = set(cluster[0].system.blocks)
     cluster.add_machine()
@@ -102,7 +102,7 @@ def test_a_running_store_keeps_its_replicas_on_a_node_that_has_started_with_a_fa
     cluster[1].host.skew_s = HOUR_S
     cluster[1].start()
     gevent.sleep(15)
-    with Gate(cluster[0].services.replicated_catalog, "superseding") as pinning:
+    with Gate(cluster[0].engine.catalog, "superseding") as pinning:
         in_background(lambda: store(cluster[0], content, "new"))
         pinning.wait()
         before = set(cluster[1].system.blocks)
@@ -129,8 +129,9 @@ def test_a_replica_stays_while_fewer_than_write_quorum_members_have_its_pin(fold
     store(a, content := leaf_on(c, d), "old", replicas=1)
     cluster.settle()
     with contextlib.ExitStack() as stack:
-        before(a.services.replicated_catalog, "publish", lambda: stack.enter_context(cluster.partition([a, b])))
-        promise(cluster, store(a, content, "new", replicas=2).cid)
+        before(a.engine.catalog, "publish", lambda: stack.enter_context(cluster.partition([a, b])))
+        with pytest.raises(errors.TooFewNodes):  # but the pin stays, and a node of 0.9.0 would acknowledge it
+            store(a, content, "new", replicas=2)
         gevent.sleep(20)
         pass_time(HOUR_S + MINUTE_S)
         d.ask("audit", wait=True)
@@ -149,5 +150,5 @@ def test_surplus_copies_go_while_gc_is_run_again_and_again(folder, indexed_from)
     end = time.monotonic() + 40
     while sum(len(blocks.intersection(it.blocks)) for it in cluster.drives) > len(blocks):
         assert time.monotonic() < end
-        a.call(a.services.audit.horizon.request)
+        a.call(a.engine.audit.horizon.request)
         a.ask("gc")

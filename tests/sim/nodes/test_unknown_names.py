@@ -76,7 +76,7 @@ def test_a_block_is_missing_only_if_every_disk_was_searched(folder):
     never_stored = CID(RAW, block_of(b"never stored"))
     assert a.ask("exists", never_stored) is False
     a.pull(a.drives[-1])
-    until(lambda: a.services.cluster.membership.me.absent_disks, "the failure is noticed")
+    until(lambda: a.engine.cluster.membership.me.absent_disks, "the failure is noticed")
     with pytest.raises(errors.Unavailable, match="a disk is missing or has failed"):
         a.ask("exists", never_stored)
 

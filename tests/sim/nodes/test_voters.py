@@ -1,5 +1,8 @@
 """Buckets stay available while their Raft leader stops, hangs, is slow or is out of reach, and after restarts."""
 
+import itertools
+
+import gevent
 import pytest
 
 from devtools.sim import threads
@@ -8,12 +11,13 @@ from devtools.sim.loop import LOOP, in_background
 from devtools.sim.network import NETWORK
 from p2pfs.ledger.rows import RowKey
 from p2pfs.ledger.storage.raft_storage import RaftStorage
-from tests.sim.nodes.buckets import by_role, change, has_objects, leader, put, rows, with_bucket
+from tests.sim.nodes.buckets import by_role, change, get, has_objects, leader, put, rows, with_bucket
 from tests.sim.nodes.clusters import (
     LEAF_BYTES,
     PausingSource,
     await_healthy,
     boot,
+    kill,
     leaves,
     reasons,
     start,
@@ -36,6 +40,35 @@ def test_the_first_bucket_survives_its_founder(folder):
     a.cli("s3", "mb", "first")
     a.crash()
     until(lambda: not b.cli("s3", "rb", "first", code=None).code, "the others have it", 20)
+
+
+@pytest.mark.slow
+def test_any_two_of_five_nodes_may_be_off(folder):
+    cluster = with_bucket(folder, [0] * 5, 1, cluster__replicas="3")
+    for number, pair in enumerate(itertools.combinations(cluster, 2)):
+        kill(cluster, *pair)
+        first, *others = cluster.running
+        put(first, f"new{number}", b"%d" % number)
+        assert all(has_objects(it, 1) and get(it, f"new{number}") == b"%d" % number for it in others), pair
+        boot(*pair)
+        await_healthy(*cluster, voters=5)
+
+
+def test_a_reloaded_out_after_decides_when_a_voter_is_replaced(folder):
+    cluster = with_bucket(folder, [0] * 4)
+    first, voter, _, learner = by_role(cluster)
+    kill(cluster, voter)
+    gevent.sleep(10)
+    assert voter.name in first.ask("status").ledger.voters
+    first.options["repair.out_after"] = "5s"
+    first.reload()
+    until(lambda: learner.name in first.ask("status").ledger.voters, "the learner votes", 20)
+
+
+def test_voters_spread_to_a_new_zone(folder):
+    cluster = with_bucket(folder, [0] * 3, node__zone="old")
+    new = cluster.add_machine(node__zone="new")
+    until(lambda: cluster[0].ask("status").ledger.voters in (["a", "b", "d"], ["a", "c", "d"]), f"{new} votes")
 
 
 def test_stopping_leader_is_replaced_while_it_finishes_its_requests(folder):

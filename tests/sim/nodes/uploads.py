@@ -4,8 +4,9 @@ import contextlib
 
 import gevent
 
+from devtools.harness.all_verbs import send_raw
+from p2pfs.buckets.gateway_verbs import SmallPut, UploadRequest
 from p2pfs.buckets.rows import OBJECT, Object
-from p2pfs.buckets.uploads import SmallPut, UploadRequest
 from p2pfs.gateway.buckets.object_upload import SmallObjects
 from p2pfs.ledger.rows import RowKey, Txn
 from p2pfs.protocol import object_batch
@@ -39,9 +40,9 @@ def write_small(client, content=DATA[:99999]):
 
 WRITES = {
     "UPLOAD": lambda client, content=DATA: OpenUpload(client, content).commit(),
-    "WRITE": write_small,
-    "PUTOBJECTS": lambda client, content=DATA[:999]: client._calls.request(
-        client._deadline(), "PUTOBJECTS", "bkt", body=object_batch.pack([("late", content)])
+    "WRITEOBJECTS": write_small,
+    "PUTOBJECTS": lambda client, content=DATA[:999]: send_raw(
+        client, "PUTOBJECTS", "bkt", body=object_batch.pack([("late", content)])
     ),
 }
 

@@ -7,11 +7,12 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
-from p2pfs.access.identity import KEY_FILE, Identity
-from p2pfs.cluster.fallback_secret import COPY_FILE, SECRET_FILE, load_own_secret
+from p2pfs.access.fallback_secret import load_own_secret
+from p2pfs.access.node_identity import KEY_FILE, Identity
+from p2pfs.metadata_copy.disk_copy import OWN_SECRET, SECRET_COPY
 
 
-@pytest.mark.parametrize("name", [SECRET_FILE, COPY_FILE])
+@pytest.mark.parametrize("name", [OWN_SECRET, SECRET_COPY])
 def test_the_own_secret_survives_damage_to_one_copy(tmp_path: Path, name: str) -> None:
     secret, path = load_own_secret(tmp_path), tmp_path / name
     whole = path.read_bytes()
@@ -22,14 +23,14 @@ def test_the_own_secret_survives_damage_to_one_copy(tmp_path: Path, name: str) -
 
 def test_a_secret_that_an_operator_put_back_is_not_destroyed(tmp_path: Path) -> None:
     load_own_secret(tmp_path)
-    (tmp_path / SECRET_FILE).write_text("1" * 64 + "\n")
+    (tmp_path / OWN_SECRET).write_text("1" * 64 + "\n")
     load_own_secret(tmp_path)
     assert [path.read_text() for path in (tmp_path / "quarantine").iterdir()] == ["1" * 64 + "\n"]
 
 
 def test_no_new_secret_takes_the_place_of_two_damaged_copies(tmp_path: Path) -> None:
     load_own_secret(tmp_path)
-    for name in (SECRET_FILE, COPY_FILE):
+    for name in (OWN_SECRET, SECRET_COPY):
         (tmp_path / name).write_bytes(b"")
     with pytest.raises(errors.Refused, match="damaged"):
         load_own_secret(tmp_path)

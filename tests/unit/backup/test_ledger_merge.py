@@ -13,12 +13,12 @@ from hypothesis import strategies as st
 from devtools.fuzz.backup import MemoryTable
 from p2pfs import errors
 from p2pfs.access.key_format import KEY_KINDS
-from p2pfs.backup import ledger_merge
-from p2pfs.backup.ledger_merge import MergePolicy, Scope
 from p2pfs.buckets.rows import Object, bucket_of
 from p2pfs.buckets.transactions import KeyState, delete, put
-from p2pfs.ledger import ledger_conflicts
+from p2pfs.ledger import conflict_rows
 from p2pfs.ledger.rows import Row, RowKey, Txn
+from p2pfs.restore import ledger_merge
+from p2pfs.restore.ledger_merge import MergePolicy, Scope
 
 CID = "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"
 BUCKET, OBJECT = RowKey("bucket", "", "bkt"), RowKey("object", "bkt", "k")
@@ -87,7 +87,7 @@ def test_removals_promote_the_next_version(order: list[int], markers: set[int], 
         merge(expected, row(id))
     for id in order[:count]:
         conflict = Row(
-            ledger_conflicts.conflict_key("h", RowKey("version", "bkt", "k", -id)), 1, ledger_conflicts.removal_value(1)
+            conflict_rows.conflict_key("h", RowKey("version", "bkt", "k", -id)), 1, conflict_rows.removal_value(1)
         )
         table.apply(ledger_merge.plan_removal(table, conflict, 1).change)
     assert values(table) == values(expected)
@@ -97,7 +97,7 @@ def test_the_removal_of_an_object_that_was_written_again_is_obsolete() -> None:
     table = table_with()
     merge(table, version(1, is_null=True))
     conflict, seq = (
-        Row(ledger_conflicts.conflict_key("h", OBJECT), 1, ledger_conflicts.removal_value(1)),
+        Row(conflict_rows.conflict_key("h", OBJECT), 1, conflict_rows.removal_value(1)),
         table.rows[OBJECT].seq,
     )
     assert [ledger_merge.plan_removal(table, conflict, it).outcome for it in (seq - 1, seq)] == ["unchanged", "removed"]

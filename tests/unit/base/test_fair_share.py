@@ -20,3 +20,13 @@ def test_parties_that_keep_asking_end_up_equal():
             slots.release(party)
             held[party] += take_all(slots, party) - 1
     assert abs(held["a"] - held["b"]) <= 8 and sum(held.values()) > 3800
+
+
+def test_slots_that_are_taken_count_after_a_resize() -> None:
+    share = FairShare(10)
+    assert share.try_acquire("a") and share.try_acquire("b")
+    share.resize(1)
+    share.release("a")
+    assert not share.try_acquire("c")
+    share.release("b")
+    assert share.try_acquire("c") and not share.try_acquire("d")

@@ -9,11 +9,11 @@ import pytest
 from devtools.harness.sessions import policy, statement
 from p2pfs import errors
 from p2pfs.access.key_rows import checked_fields
+from p2pfs.admin.declared_buckets import DeclaredBucket
 from p2pfs.base.terminal import printable
 from p2pfs.buckets.rows import BucketInfo
 from p2pfs.client.apply_file import parse_declarations
 from p2pfs.config import loading
-from p2pfs.node.declared_buckets import DeclaredBucket
 
 TAGS = {"TagSet": [{"Key": "a", "Value": "b"}]}
 

@@ -7,19 +7,20 @@ from collections.abc import Callable
 from itertools import count
 from typing import Any
 
+from p2pfs.buckets.bucket_objects import read_versions
+from p2pfs.buckets.gateway_verbs import RowQuery, Rows
 from p2pfs.buckets.rows import VERSION
-from p2pfs.buckets.version_pages import read_versions
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.ledger.rows import ABSENT, Row, RowKey, Txn
 
 NAME = "b-1"
 
 
-def versions_response(ledger: LedgerClient, query: tuple[str, str, int, int, str | None]) -> dict[str, Any]:
+def versions_response(ledger: LedgerClient, query: tuple[str, str, int, int, str | None]) -> Rows:
     """Answer the query `versions` of ROWS from a fake's scans."""
     bucket, key, before, limit, until = query
     page = read_versions(ledger.rows_after, bucket, key, before, limit, until)
-    return {"versions": page, "has_more": len(page) == limit}
+    return Rows(versions=page, has_more=len(page) == limit)
 
 
 class FakeLedger(LedgerClient):
@@ -38,19 +39,19 @@ class FakeLedger(LedgerClient):
     def stamp_ms(self) -> int:
         return 1000
 
-    def rows(self, allow_stale: bool = False, **query: Any) -> dict[str, Any]:
-        if "places" in query:
-            if self.early_rival is not None and query["places"][-1][0] == VERSION:
+    def rows(self, query: RowQuery, allow_stale: bool = False) -> Rows:
+        if query.places is not None:
+            if self.early_rival is not None and query.places[-1][0] == VERSION:
                 rival, self.early_rival = self.early_rival, None
                 rival()
-            return {"places": [self._wire(self.table.get(RowKey(*row_key))) for row_key in query["places"]]}
-        if "versions" in query:
-            return versions_response(self, query["versions"])
-        if "after" not in query:
-            return {}
-        after = [row.to_wire() for row in self.after(RowKey(*query["after"]), query.get("until"))][: query["limit"]]
+            return Rows([self._wire(self.table.get(RowKey(*row_key))) for row_key in query.places])
+        if query.versions:
+            return versions_response(self, query.versions)
+        if not query.after:
+            return Rows()
+        after = [row.to_wire() for row in self.after(RowKey(*query.after), query.until)][: query.limit]
         self.rows_read += len(after)
-        return {"rows": after}
+        return Rows(rows=after)
 
     @staticmethod
     def _wire(row: Row | None) -> list[Any] | None:

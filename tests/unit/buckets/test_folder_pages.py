@@ -9,13 +9,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2pfs.buckets.folder_scan import MAX_BATCH, MAX_WORK, Scan, scan_folder
+from p2pfs.buckets.folder_scan import MAX_BATCH, MAX_WORK
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.dag import entries_from
 from p2pfs.formats.ipld.directory import DirEntry, build_directory
-from p2pfs.formats.ipld.directory_pages import entries_from
 from p2pfs.formats.ipld.import_profile import profile
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.pins.browse import scan_folder
+from p2pfs.pins.gateway_verbs import BrowsedName, Scan
 
 
 class Names:
@@ -25,8 +27,8 @@ class Names:
         self.names, self.read = sorted(names), 0
 
     def page(self, scan: Scan) -> tuple[list[str], str | None]:
-        entries, start = scan_folder(scan, self._from, lambda _: {"versions": 1})
-        return [entry["key"] for entry in entries], start
+        entries, start = scan_folder(scan, self._from, lambda name: BrowsedName(name, 1))
+        return [entry.key for entry in entries], start
 
     def all_pages(self, scan: Scan) -> list[str]:
         keys, start = self.page(scan)

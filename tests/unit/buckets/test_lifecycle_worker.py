@@ -32,7 +32,7 @@ class FakeRaftNode:
     def __init__(self, path: Path) -> None:
         prepare_data_dir(path.parent)
         self.now_ms: int | None = NOW
-        self.max_backlog = 600
+        self.max_backlog, self.changes = 600, None
         self.ledger = RaftStorage(path)
         self.worker = LifecycleWorker(
             cast(Any, self), cast(Any, self), lambda: 0.0, lambda: self.now_ms, lambda: self.max_backlog, lambda: NOW

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
+from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.catalog.pins import (
     Pin,
     supersedes,
 )
 from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.formats.ipld.import_profile import CHUNKERS
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
 NAMES = st.text(st.characters(exclude_categories=["Cc", "Cs", "Zl", "Zp"]), max_size=40)
@@ -32,6 +34,7 @@ LASTING = st.builds(
     removed=st.booleans(),
     expires=st.none(),
     coding=st.none(),
+    notes=st.none() | st.builds(PinNotes, st.booleans(), st.binary(max_size=20), st.sampled_from(CHUNKERS)),
 )
 PINS = LASTING | st.builds(
     lambda pin, ms: pin._replace(removed=False, expires=ms), LASTING, st.integers(0, 3) | st.integers(0, 2**53 - 1)

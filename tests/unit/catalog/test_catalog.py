@@ -25,7 +25,7 @@ from p2pfs.catalog.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.catalog.catalog_dump import CatalogJournal, read_snapshot, write_snapshot
 from p2pfs.catalog.pins import Pin, partition_of, record_digest, supersedes
 from p2pfs.catalog.reader import COLUMNS
-from p2pfs.catalog.reserve import RESERVE_BYTES, RESERVE_PAGES
+from p2pfs.catalog.reserved_space import RESERVE_BYTES, RESERVE_PAGES
 from p2pfs.catalog.schema import quarantine
 from p2pfs.cluster.hlc import stamp_of
 from p2pfs.formats.ipld.cid import CID

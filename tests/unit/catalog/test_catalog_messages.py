@@ -3,9 +3,7 @@
 import pytest
 
 from p2pfs import errors
-from p2pfs.catalog.anti_entropy import format_digests, parse_digests
-from p2pfs.catalog.catalog import Digests
-from p2pfs.catalog.replicated_catalog import PinResponse
+from p2pfs.catalog.verbs import Digests, PinResponse
 from p2pfs.protocol import wire
 
 
@@ -17,8 +15,8 @@ def test_invalid_outranked_by_is_rejected(stamp: object) -> None:
 
 def test_digests_round_trip_with_purge_time() -> None:
     digests = Digests(list(range(256)), 1_800_000_000_000)
-    assert parse_digests(format_digests(digests)) == digests
-    good = format_digests(digests)
+    assert Digests.from_body(digests.to_body()) == digests
+    good = digests.to_body()
     for bad in (b"", good[:-14], good + b"x", good.replace(b"\n", b"\ng", 1), good + b"\n", good[33:], good + b"0" * 9):
         with pytest.raises(errors.ProtocolError):
-            parse_digests(bad)
+            Digests.from_body(bad)

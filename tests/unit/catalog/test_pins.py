@@ -22,9 +22,9 @@ from p2pfs.catalog.pins import (
     partition_of,
     record_digest,
     removed_elsewhere,
-    split_digests,
     supersedes,
 )
+from p2pfs.catalog.verbs import RecordDigests
 from p2pfs.cluster.hlc import stamp_of
 from tests.unit.catalog.sample_pins import GOOD, PINS, cid, merged
 
@@ -148,9 +148,9 @@ GOLDEN_BUCKET = 139
 def test_any_bytes_are_digests_or_refused(body: bytes) -> None:
     if len(body) % 16:
         with pytest.raises(errors.ProtocolError):
-            split_digests(body)
+            RecordDigests.from_body(body)
     else:
-        assert split_digests(body) == {body[start : start + 16] for start in range(0, len(body), 16)}
+        assert RecordDigests.from_body(body) == {body[start : start + 16] for start in range(0, len(body), 16)}
 
 
 DAY_MS = 24 * 3600 * 1000

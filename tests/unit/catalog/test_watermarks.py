@@ -14,7 +14,7 @@ from p2pfs import errors
 from p2pfs.catalog import watermarks
 from p2pfs.catalog.catalog import SYNCED_PREFIX, Catalog
 from p2pfs.catalog.pins import CLOCK_SLACK_MS
-from p2pfs.catalog.replicated_catalog import PinResponse
+from p2pfs.catalog.verbs import PinResponse
 from p2pfs.catalog.watermarks import SAVE_INDIRECT_MS, Watermarks
 from p2pfs.protocol.wire import decode_body
 

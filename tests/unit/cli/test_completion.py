@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import daemon
-from p2pfs.cli import usage
-from p2pfs.cli.completion import complete, scripts
+from p2pfs.cli import complete, usage
+from p2pfs.cli.commands import completion
 from p2pfs.cli.run_command import COMMANDS
 from tests.unit.cli.runner import Runner
 from tests.unit.client.fake_node import FakeNode
@@ -52,7 +52,7 @@ def test_completion_matches_usage_texts() -> None:
     assert set(complete.find([], "", lambda kind, start: []).words) == set(COMMANDS)
     for name, values in complete.FIXED_VALUES.items():
         assert name == "VERB" or all(value in usage.USAGE for value in values)
-    for word in scripts.NODE_FLAGS.split():
+    for word in completion.NODE_FLAGS.split():
         assert word in daemon.USAGE
 
 
@@ -101,9 +101,9 @@ def test_names_come_from_the_node(run: Runner, node: FakeNode) -> None:
     assert complete("restore my", "my") == ["names", "my\\ notes"]
 
 
-@pytest.mark.parametrize("shell", scripts.SCRIPTS)
+@pytest.mark.parametrize("shell", completion.SCRIPTS)
 def test_a_shell_can_read_its_script(shell: str) -> None:
-    text = scripts.script(shell)
+    text = completion.script(shell)
     assert not re.search("@[A-Z]+@", text)
     if shutil.which(shell) is None:
         pytest.skip(f"{shell} is not installed")

@@ -82,6 +82,6 @@ AUDIT_STATUS: dict[str, Any] = {
     "is_draining": False, "scarce_pins": 0, "problems": [], "shortage": "", "ledger": None, "disks": [],
     "replicas_kept": 3,
     "stripes": None, "parity": None, "parity_notes": [], "conversions": None, "temporary_bytes": 0, "advice": [],
-    "workers": [], "mirrors": [], "mirrored_by": [],
+    "workers": [], "mirrors": [], "mirrored_by": [], "zones": 3, "majority": None, "away": None,
 }
 """The additional status fields of a node that has an audit."""

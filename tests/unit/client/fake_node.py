@@ -212,15 +212,19 @@ class FakeNode:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with contextlib.suppress(OSError):
-            self._listener.shutdown(socket.SHUT_RDWR)
+        self.crash()
         self._listener.close()
-        self.hang_up()
         for thread in self._threads:
             thread.join(WAIT_S)
             assert not thread.is_alive()
         with contextlib.suppress(FileNotFoundError):
             os.unlink(self.address)
+
+    def crash(self) -> None:
+        """Refuse new connections, and close the others."""
+        with contextlib.suppress(OSError):
+            self._listener.shutdown(socket.SHUT_RDWR)
+        self.hang_up()
 
     def hang_up(self) -> None:
         """Close every connection, as a stopping node does."""
@@ -257,7 +261,10 @@ class FakeNode:
             except OSError:
                 return
             if self._context is not None:
-                sock = self._context.wrap_socket(sock, server_side=True)
+                try:
+                    sock = self._context.wrap_socket(sock, server_side=True)
+                except OSError:  # the client has refused the certificate
+                    continue
             self.connections += 1
             conn = FakeConnection(self, sock)
             self._conns.append(conn)
@@ -267,7 +274,7 @@ class FakeNode:
         try:
             while True:
                 line = wire.parse_request(conn.line())
-                if line.verb.name != "NOTES":
+                if line.verb.name not in ("NOTES", "PREVIOUS"):
                     self.requests.append((line.verb.name, *map(str, line.args)))
                 handler = self.hooks.get(line.verb.name) or getattr(self, "_" + line.verb.name.lower())
                 try:
@@ -307,6 +314,11 @@ class FakeNode:
     def _notes(self, conn: FakeConnection, line: wire.Line) -> None:
         ref = line.args[0]
         conn.ok({"cid": ref if ref == "bafkqaaa" else self.resolve(ref)[0], "path": [], "notes": ["complete"]})
+
+    def _previous(self, conn: FakeConnection, line: wire.Line) -> None:
+        """It is like a node of 0.9.0 in this, and so gets every store whole."""
+        conn.body(line.length)
+        raise errors.UnknownVerb("'PREVIOUS' is not one of its verbs")
 
     def _hello(self, conn: FakeConnection, line: wire.Line) -> None:
         conn.ok({"version": wire.VERSION, "id": "n", "instance": "0" * 16, "time_ms": 0, "name": "fake"})
@@ -499,7 +511,7 @@ class FakeNode:
     def _maintenance(self, conn: FakeConnection, line: wire.Line) -> None:
         self.options = json.loads(conn.body(line.length))
         verb = line.verb.name
-        if not self.options.get("wait", True):
+        if line.verb.name in ("AUDIT", "SCRUB") and not self.options.get("wait"):
             conn.ok(self.responses[verb] | ({"is_done": False} if "is_done" in self.responses[verb] else {}))
             return
         for step in fake_maintenance.STEPS[verb]:

@@ -15,8 +15,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs import Client, errors
-from p2pfs.client.download import decrypt, encrypted_dir
-from p2pfs.client.encryption_secrets import Settings, read_key_file, read_settings
+from p2pfs.client.download import decrypt, encrypted_dir, get_file
+from p2pfs.client.encryption_secrets import Settings, read_key_file
+from p2pfs.client.settings import read_settings
 from p2pfs.client.thread_map import map_ordered
 from p2pfs.client.upload import encrypt as upload_encrypt
 from p2pfs.client.upload.encrypt import FileEncryptor
@@ -234,7 +235,7 @@ def test_a_node_gets_neither_names_nor_content_nor_keys(
     key = (key_file.read_bytes(), key_file.read_bytes().hex().encode(), SECRET.encode())
     for secret in (*names, *key, big[:32], big[-32:], link.partition("#")[2].encode(), EncryptedLink.parse(link).value):
         assert secret not in seen, secret
-    assert node.options["name"] == ""
+    assert not node.options.get("name")
 
 
 def test_encrypted_pin_takes_explicit_name(node: FakeNode, client: Client, here: Path) -> None:
@@ -570,7 +571,7 @@ def test_a_disk_that_fails_meanwhile_ends_a_get(
     def fail(fd: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
-    monkeypatch.setattr(decrypt, "FLUSH_BYTES", CAPACITY)
+    monkeypatch.setattr(get_file, "FLUSH_BYTES", CAPACITY)
     monkeypatch.setattr(os, "fdatasync", fail)
     with pytest.raises(errors.P2pfsError, match="input/output error"):
         client.get(link, "back")

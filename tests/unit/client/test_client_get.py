@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 
 from p2pfs import CID, Client, errors
 from p2pfs.client import part_files
-from p2pfs.client.download import get_file
+from p2pfs.client.download import get_directory, get_file
 from p2pfs.protocol import wire
 from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, fake_cid, link_to, random_bytes, read_tree
 
@@ -472,9 +472,13 @@ def test_interrupted_remote_get_leaves_nothing(remote: tuple[FakeNode, Client], 
 def test_wrong_cid_in_response_is_rejected(node: FakeNode, client: Client, here: Path) -> None:
     cid, other = node.put(random_bytes(1000)), node.put(random_bytes(2000))
     node.pinned[cid] = other
-    for into, what in ((get_file.fetch_into, "f"), (get_file.read_into, None)):
+    calls, deadline, asked = client._calls, client._deadline(), CID.parse(cid)
+    for into in (
+        lambda fd: get_file.fetch_into(calls, fd, asked, "f", deadline, max),
+        lambda fd: list(get_file.fill_gaps(calls, [get_file.Gaps(fd, asked, [(0, None)], 0)], deadline, max)),
+    ):
         with open("f", "w+b") as file, pytest.raises(errors.ProtocolError, match=f"the node sent {other} for {cid}"):
-            into(client._calls, file.fileno(), CID.parse(cid), what, client._deadline(), None)
+            into(file.fileno())
 
 
 def test_get_waits_for_part_file_lock(node: FakeNode, client: Client, here: Path) -> None:
@@ -516,8 +520,9 @@ def test_local_enospc_names_target(
 
 
 def test_failed_directory_get_leaves_no_threads(
-    remote: tuple[FakeNode, Client], here: Path
+    remote: tuple[FakeNode, Client], here: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(get_directory, "BATCH_SIZE", 1)  # each file on its own connection
     node, client = remote
     hanging, failing = random_bytes(200_000), random_bytes(300_000)
     node.put({b"hangs": hanging, b"never": failing}, "dir")

@@ -7,9 +7,12 @@ from typing import Any
 import pytest
 
 from p2pfs import CID, Client, errors
-from p2pfs.client import reports
+from p2pfs.access.verbs import AccessToken, Invited
+from p2pfs.admin.status_verbs import Status
+from p2pfs.admin.verbs import Audited, Collected, Drained, DrainStep, Forgotten
 from p2pfs.formats.json_records import decode, encode
 from p2pfs.protocol import wire
+from p2pfs.repair.verbs import AuditStep, Scrubbed, ScrubStep
 from tests.unit.client import fake_maintenance
 from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid
 
@@ -47,8 +50,8 @@ def test_pattern_restore_continues_after_lost_name(node: FakeNode, client: Clien
 def test_audit_with_and_without_wait(node: FakeNode, client: Client) -> None:
     node.responses["AUDIT"]["unreadable"] = [fake_cid(b"x")]
     begun = client.audit()
-    assert (node.options, begun.is_done) == ({"wait": False}, False)
-    steps: list[reports.AuditStep] = []
+    assert (node.options, begun.is_done) == ({}, False)
+    steps: list[AuditStep] = []
     audited = client.audit(wait=True, progress=steps.append)
     assert node.options == {"wait": True}
     assert (audited.fetched_blocks, audited.unreadable, audited.is_done) == (12, [CID.parse(fake_cid(b"x"))], True)
@@ -63,11 +66,11 @@ def test_scrub_gc_and_drain_report_progress(node: FakeNode, client: Client) -> N
     assert node.options == {"dry_run": True}
     assert client.drain(wait=True, progress=steps.append).is_drained
     assert [type(step) for step in steps] == [
-        reports.ScrubStep, reports.AuditStep, reports.DrainStep, reports.DrainStep,
+        ScrubStep, AuditStep, DrainStep, DrainStep,
     ]
     assert client.gc().collected_blocks == 5
     assert client.drain(cancel=True).is_draining
-    assert node.options == {"wait": False, "cancel": True}
+    assert node.options == {"cancel": True}
     assert client.forget("b") == ("b" * 32, "b")
     assert node.requests[-1] == ("FORGET", "b")
 
@@ -117,12 +120,12 @@ def test_malformed_status_is_rejected(
 
 
 ROWS: list[tuple[Any, dict[str, Any]]] = [
-    (reports.AuditStep, fake_maintenance.STEPS["AUDIT"][0]), (reports.Audited, fake_maintenance.RESPONSES["AUDIT"]),
-    (reports.ScrubStep, fake_maintenance.STEPS["SCRUB"][0]), (reports.Scrubbed, fake_maintenance.RESPONSES["SCRUB"]),
-    (reports.Collected, fake_maintenance.RESPONSES["GC"]), (reports.DrainStep, fake_maintenance.STEPS["DRAIN"][0]),
-    (reports.Drained, fake_maintenance.RESPONSES["DRAIN"]), (reports.Forgotten, fake_maintenance.RESPONSES["FORGET"]),
-    (reports.Invited, fake_maintenance.RESPONSES["INVITE"]), (reports.AccessToken, fake_maintenance.RESPONSES["TOKEN"]),
-    (reports.Status, fake_maintenance.STATUS),
+    (AuditStep, fake_maintenance.STEPS["AUDIT"][0]), (Audited, fake_maintenance.RESPONSES["AUDIT"]),
+    (ScrubStep, fake_maintenance.STEPS["SCRUB"][0]), (Scrubbed, fake_maintenance.RESPONSES["SCRUB"]),
+    (Collected, fake_maintenance.RESPONSES["GC"]), (DrainStep, fake_maintenance.STEPS["DRAIN"][0]),
+    (Drained, fake_maintenance.RESPONSES["DRAIN"]), (Forgotten, fake_maintenance.RESPONSES["FORGET"]),
+    (Invited, fake_maintenance.RESPONSES["INVITE"]), (AccessToken, fake_maintenance.RESPONSES["TOKEN"]),
+    (Status, fake_maintenance.STATUS),
 ]
 
 

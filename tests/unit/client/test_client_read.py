@@ -13,9 +13,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import CID, Client, errors
-from p2pfs.client import answers
+from p2pfs.admin.status_verbs import Peer
 from p2pfs.client.download.remote_file import MAX_WINDOW_BYTES, RemoteFile
 from p2pfs.formats.json_records import decode, encode
+from p2pfs.pins.verbs import Entry, Imported, Removed
 from p2pfs.protocol import wire
 from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid, random_bytes
 
@@ -139,7 +140,7 @@ def test_export_does_not_replace_file_created_meanwhile(node: FakeNode, client: 
     ),
 ))
 def test_any_json_is_an_answer_or_a_protocol_error(value: Any) -> None:
-    for shape in (answers.Imported, answers.Entry, answers.Removed, answers.Peer):
+    for shape in (Imported, Entry, Removed, Peer):
         try:
             parsed = decode(shape, value)
         except errors.ProtocolError:

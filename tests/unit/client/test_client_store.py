@@ -17,11 +17,12 @@ from typing import Any
 import pytest
 
 from p2pfs import Client, errors
-from p2pfs.client import answers
 from p2pfs.client.rpc import connection_pool, request_stream
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.upload import send
+from p2pfs.client.upload.changing_files import SMALL_BYTES
+from p2pfs.pins.verbs import STORE, StoreOptions
 from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import Progress
 from tests.unit.client.fake_node import FakeConnection, FakeNode, Symlink, fake_cid, random_bytes
 
 MIB = 1024 * 1024
@@ -85,12 +86,12 @@ def test_callback_error_is_not_a_read_error(
 ) -> None:
     Path("f").write_bytes(random_bytes(3 * MIB))
 
-    def on_progress(progress: answers.Progress) -> None:
+    def on_progress(progress: Progress) -> None:
         raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE))
 
     # Simulate a progress report from the node before each record.
     monkeypatch.setattr(
-        request_stream.RequestStream, "_poll_responses", lambda out: on_progress(answers.Progress(0, None))
+        request_stream.RequestStream, "_poll_responses", lambda out: on_progress(Progress(0, None))
     )
     with pytest.raises(BrokenPipeError):
         client.store("f", encrypt=encrypt, progress=on_progress)
@@ -215,7 +216,7 @@ def test_keepalives_are_sent_while_node_reports_progress() -> None:
     ours, theirs = socket.socketpair()
     node = ChattyConnection(theirs)
     with ours, theirs, contextlib.closing(node):
-        out = request_stream.RequestStream(node, Deadline(None), "STORE", {}, None, True, node.clock)  # type: ignore[arg-type]
+        out = request_stream.RequestStream(node, Deadline(None), STORE, StoreOptions(), None, True, node.clock)  # type: ignore[arg-type]
         out.wait_readable(ours.fileno())
         assert [sent[1:] for sent in node.sent] == [("PART", b""), ("PART", b"")]
         assert all(
@@ -227,7 +228,7 @@ def test_slow_small_files_act_as_keepalives() -> None:
     ours, theirs = socket.socketpair()
     node = ChattyConnection(theirs)
     with ours, theirs, contextlib.closing(node):
-        out = request_stream.RequestStream(node, Deadline(None), "STORE", {}, None, True, node.clock)  # type: ignore[arg-type]
+        out = request_stream.RequestStream(node, Deadline(None), STORE, StoreOptions(), None, True, node.clock)  # type: ignore[arg-type]
         while len(node.sent) < 2:
             node.clock()
             out.buffer_record("SMALL", b"name", body=b"slow")
@@ -253,7 +254,7 @@ def test_node_progress_extends_send_timeout(
     Path("tree").mkdir()
     Path("tree/a").write_bytes(random_bytes(MIB))
     for number in range(16):  # more than the socket buffer holds
-        Path(f"tree/b{number}").write_bytes(random_bytes(send.SMALL_BYTES))
+        Path(f"tree/b{number}").write_bytes(random_bytes(SMALL_BYTES))
     descriptor = node._descriptor
 
     def read_slowly(conn: FakeConnection) -> bytes:
@@ -263,7 +264,7 @@ def test_node_progress_extends_send_timeout(
         return descriptor(conn)
 
     monkeypatch.setattr(node, "_descriptor", read_slowly)
-    seen: list[answers.Progress] = []
+    seen: list[Progress] = []
     assert client.store("tree", progress=seen.append).size == 2 * MIB
     assert len(seen) > 8
     monkeypatch.setattr(node, "_descriptor", lambda conn: node.release.wait(WAIT_S))
@@ -282,7 +283,7 @@ def test_send_failure_raises_node_error(node: FakeNode, client: Client) -> None:
 
 def test_progress_reports_bytes_and_size(node: FakeNode, client: Client, here: Path) -> None:
     Path("f").write_bytes(b"x" * 1000)
-    seen: list[answers.Progress] = []
+    seen: list[Progress] = []
     client.store("f", progress=seen.append)
     assert seen == [(1000, 1000)]
     seen.clear()
@@ -325,14 +326,14 @@ def test_a_tree_is_sent_with_small_files_in_line_and_large_ones_by_descriptor(
     node: FakeNode, client: Client, here: Path
 ) -> None:
     tree = {
-        b"big": random_bytes(send.SMALL_BYTES + 1), b"empty": b"", b"none": {},
-        b"small": random_bytes(send.SMALL_BYTES),
+        b"big": random_bytes(SMALL_BYTES + 1), b"empty": b"", b"none": {},
+        b"small": random_bytes(SMALL_BYTES),
         b"sub": {b"link": Symlink(b"../big"), **{b"%d" % i: b"%d" % i for i in range(500)}},
     }
     node.put(tree)
     client.get(fake_cid(tree), "t")
     node.records.clear()
-    seen: list[answers.Progress] = []
+    seen: list[Progress] = []
     stored = client.store("t", progress=seen.append)
     assert node.trees[str(stored.cid)] == tree
     assert node.records.count("FD") == 1

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2pfs import errors
-from p2pfs.client.api.admin import read_facts
+from p2pfs.admin.status_verbs import Facts, Reach
 from p2pfs.client.doctor import findings
-from p2pfs.client.reports import Facts, Reach
 
 GIB = 1024**3
 NAMES = ("a", "b", "c")
@@ -74,14 +72,6 @@ def test_one_way_partition_is_reported_at_unreachable_node() -> None:
 
 def test_differing_settings_are_listed_by_node() -> None:
     assert problems(settings={"cluster.replicas": "2"}) == [("", "[cluster] replicas differs: 3 on a, c; 2 on b")]
-
-
-def test_malformed_facts_affect_only_their_member() -> None:
-    message = b'{"name":"b","id":"bb","version":"1.0","state":"alive","settings":7}'
-    facts = read_facts(message)
-    assert (facts.name, facts.settings) == ("b", None) and "is invalid" in (facts.error or "")
-    with pytest.raises(errors.ProtocolError):
-        read_facts(b'{"name":7}')
 
 
 def test_blake3_is_suggested_for_a_large_store_without_sha_instructions() -> None:

@@ -8,8 +8,7 @@ import pytest
 
 from p2pfs import Client, errors
 from p2pfs.cli import usage
-from p2pfs.client.locate_node import find
-from p2pfs.client.settings import NodeLocation, Settings, read_settings
+from p2pfs.client.settings import NodeLocation, Settings, find, read_settings
 
 INI = """
 [client]

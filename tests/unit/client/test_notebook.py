@@ -7,9 +7,9 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from p2pfs.client.answers import Repinned, Restored
 from p2pfs.client.notebook import add_notebook_repr, as_json
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.pins.verbs import Repinned, Restored
 
 TEXT = "bafkreibxtagdhfi542yoiugdoansdg7652jqkrdql5rxzuivrnrye65tsa"
 RESTORED = Restored(CID.parse(TEXT), "<b>")

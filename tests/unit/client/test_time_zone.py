@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import Client, errors
-from p2pfs.catalog.version_refs import NEEDS_ZONE
+from p2pfs.formats.version_refs import NEEDS_ZONE
 
 REF = "db@2026-12-24"
 

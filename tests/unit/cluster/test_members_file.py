@@ -9,7 +9,8 @@ import pytest
 
 from p2pfs.cluster.members_file import COPIES, FILE, is_list_lost, load_members, save_members
 from p2pfs.cluster.swim.member import Member
-from p2pfs.cluster.swim.membership import Membership, SwimTiming
+from p2pfs.cluster.swim.membership import Membership
+from p2pfs.cluster.swim.table import SwimTiming
 
 ROWS = [Member(f"id{number}", "node", ("host:1",), "dead", 5, "z", dead_s=9) for number in range(5)]
 
@@ -42,8 +43,8 @@ def test_restart_keeps_downtime_of_dead_member(tmp_path: Path) -> None:
     save_members(tmp_path, before.snapshot()[1:])
     after = Membership(me, SwimTiming(), random.Random(1))
     after.merge(7.0, load_members(tmp_path), "")
-    assert [row.id for row in after.placement_candidates(7.0, 151.0)] == ["me", "other"]
-    assert [row.id for row in after.placement_candidates(7.0, 150.0)] == ["me"]
+    assert [row.id for row in after.placement_candidates(7.0, lambda _: 151.0)] == ["me", "other"]
+    assert [row.id for row in after.placement_candidates(7.0, lambda _: 150.0)] == ["me"]
 
 
 @pytest.mark.parametrize("name", COPIES)

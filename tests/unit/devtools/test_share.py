@@ -8,14 +8,14 @@ import subprocess
 import pytest
 
 from devtools import man_pages, write_share
-from p2pfs.cli.completion import scripts
+from p2pfs.cli.commands import completion
 
 
 def test_generated_files_are_current() -> None:
     for name in man_pages.PAGES:
         assert write_share.is_current(name), f"{name}: run `make reference`"
     for name, shell in write_share.COMPLETION.items():
-        assert (write_share.FOLDER / name).read_text() == scripts.script(shell), f"{name}: run `make reference`"
+        assert (write_share.FOLDER / name).read_text() == completion.script(shell), f"{name}: run `make reference`"
 
 
 @pytest.mark.skipif(shutil.which("mandoc") is None, reason="mandoc is not installed")

@@ -99,7 +99,7 @@ def test_prepare_makes_a_private_folder_of_this_format(tmp_path: Path) -> None:
     datadir.prepare_data_dir(folder)
     datadir.prepare_data_dir(folder)
     assert stat.S_IMODE(folder.stat().st_mode) == 0o700
-    assert (folder / "format").read_text().startswith("9\n")
+    assert (folder / "format").read_text().startswith("41\n")
 
 
 def test_prepare_refuses_a_newer_format(tmp_path: Path) -> None:

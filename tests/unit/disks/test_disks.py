@@ -6,13 +6,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.cluster.swim.member import Member
-from p2pfs.disks.disk_report import MAX_DISKS, NO_WRITABLE_DISK, DiskReport, ReportedDisks
-from p2pfs.formats.json_records import decode
-from p2pfs.formats.problems import DownMember
-from p2pfs.health.duplicate_members import duplicate_problems
-from p2pfs.health.health import evaluate
-from p2pfs.health.node_shortage import find_shortage
-from p2pfs.repair.disks.disk_health import (
+from p2pfs.disk_health.problems import (
     DiskCopies,
     copy_problems,
     disk_problems,
@@ -20,6 +14,13 @@ from p2pfs.repair.disks.disk_health import (
     shared_devices,
     space_problems,
 )
+from p2pfs.disk_health.verbs import DiskReport, ReportedDisks
+from p2pfs.disks.fill_level import MAX_DISKS, NO_WRITABLE_DISK
+from p2pfs.formats.json_records import decode
+from p2pfs.formats.problems import DownMember
+from p2pfs.health.duplicate_members import duplicate_problems
+from p2pfs.health.health import evaluate
+from p2pfs.health.node_shortage import find_shortage
 
 DISK = DiskReport("node-a", "a", "3f9a01c2", "/mnt/a", "ok", "", 100, 1, 10, 90)
 

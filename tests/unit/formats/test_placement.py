@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs.cluster.swim.member import default_zone
-from p2pfs.formats.placement import SHARDS, Candidate, Placement
+from p2pfs.formats.placement import PART_TIME_ZONE, SHARDS, Candidate, Placement
 
 
 def ids(count: int, seed: int = 0) -> list[str]:
@@ -185,3 +185,13 @@ def test_golden_orders() -> None:
 GOLDEN_PLAIN = ["bedac", "aebdc", "baedc", "eacbd", "cebda"]
 GOLDEN_MIXED = ["bfdace", "facbde", "bcfade", "fcabde", "fcbdae"]
 GOLDEN_DIGEST = "a0cc07ab6458b1c1a4c005d713d6bcfa0bc6e8398974bf0d44ff6bc54608724e"
+
+
+@pytest.mark.parametrize("zones", [("", "", ""), ("a", "a", "a"), ("a", "a", "b"), ("",)])
+def test_part_time_members_never_come_first_and_share_one_rank(zones):
+    servers = [Candidate(f"server{number}", 1, zone) for number, zone in enumerate(zones)]
+    placement = Placement([*servers, *(Candidate(f"desk{number}", 10, PART_TIME_ZONE) for number in range(4))])
+    orders = [placement.order(shard) for shard in range(SHARDS)]
+    assert all(it[0].startswith("server") and len(set(it)) == len(servers) + 4 for it in orders)
+    assert all(sum(id.startswith("desk") for id in it[: len(servers) + 1]) == 1 for it in orders)
+    assert {it[1] for it in orders} >= {f"desk{number}" for number in range(4)}

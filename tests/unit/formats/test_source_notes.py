@@ -12,8 +12,9 @@ from p2pfs.catalog.pins import MAX_NAME_BYTES, Pin, in_batches, supersedes
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.source_notes import MAX_BYTES, MAX_ENCODED_BYTES, MAX_PATHS, PathCover, SourceNotes
 from p2pfs.local.origin import Origin
-from p2pfs.mirror.source_rows import checked, pin_of, pin_row
+from p2pfs.mirror.source_rows import checked
 from p2pfs.protocol import wire
+from p2pfs.restore.pin_rows import pin_of, pin_row
 
 PIN = Pin(CID.parse("bafkqaaa"), "\u00e9" * (MAX_NAME_BYTES // 2), 0, "0" * 64, 1, 1, 0, 1, "n" * 32)
 

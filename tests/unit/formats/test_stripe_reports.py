@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from p2pfs.content.stripes.rules.counts import StripeCounts, repair_time_s, stripe_problems
 from p2pfs.formats.problems import DownMember
-from p2pfs.repair.audit.shard_states import HEALTHY, LOST, SINGLE, stripe_shard_state
+from p2pfs.formats.stripes.status_records import StripeCounts
+from p2pfs.health.stripe_health import repair_time_s, stripe_problems, stripe_shard_state
+from p2pfs.repair.audit.audit_counts import HEALTHY, LOST, SINGLE
 
 
 def test_repair_takes_as_long_as_the_busiest_node_reads() -> None:

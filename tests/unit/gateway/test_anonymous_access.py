@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import pytest
 from werkzeug.wrappers import Request
 
 from p2pfs.access.principal import Principal
-from p2pfs.client.answers import Transfer
-from p2pfs.client.reports import LostPin
+from p2pfs.buckets.gateway_verbs import RowQuery, Rows
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.router import Router
+from p2pfs.health.verbs import LostPin
+from p2pfs.transfers.verbs import Transfer
 from tests.unit.formats.ipld.dags import raw
 
 CID = raw(b"secret").cid
@@ -27,9 +28,9 @@ class FakeStatus(NamedTuple):
     advice: None = None
 
 
-def rows(self: LedgerClient, allow_stale: bool = False, places: Any = (), after: Any = None, **_: Any) -> Any:
-    return {"places": [BUCKET if it.key == "closed" else None for it in places],
-            "rows": [BUCKET] if after and not after.key else []}
+def rows(self: LedgerClient, query: RowQuery, allow_stale: bool = False) -> Rows:
+    places = [BUCKET if it.key == "closed" else None for it in query.places or ()]
+    return Rows(places, [BUCKET] if query.after and not query.after.key else [])
 
 
 @pytest.mark.parametrize(("is_anonymous", "lost", "transfer"), [

@@ -8,7 +8,7 @@ import pytest
 from werkzeug.wrappers import Request
 
 from p2pfs.gateway.files.download import file_response
-from p2pfs.gateway.files.file_rows import FileRow
+from p2pfs.gateway.files.file_entries import FileRow
 from tests.unit.gateway.zip_entries import ONE
 
 

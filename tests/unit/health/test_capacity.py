@@ -6,11 +6,11 @@ import random
 
 import pytest
 
-from p2pfs.catalog.tree_size import content_size
 from p2pfs.formats.ipld import unixfs
 from p2pfs.formats.placement import SHARDS, Candidate, Placement
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.health.capacity import DiskSpace, Layout, NodeSpace, fill_level, repair_level, usable_bytes
+from p2pfs.pins.stat_and_list import content_size
 from tests.unit.formats.ipld.dags import BlockDict, file_node, node, raw
 
 GIB = 1 << 30

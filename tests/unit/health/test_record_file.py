@@ -6,8 +6,8 @@ from pathlib import Path
 
 from p2pfs.disks.datadir import prepare_data_dir
 from p2pfs.health.capacity_trend import DAILY_SAMPLES, HOURLY_SAMPLES, SpaceSample
-from p2pfs.health.history import MAX_EVENTS, MAX_TEXT_CHARS, Event
-from p2pfs.health.record_file import CAPACITY, HISTORY
+from p2pfs.health.event_history import MAX_EVENTS, MAX_TEXT_CHARS, Event
+from p2pfs.health.recorders import CAPACITY, HISTORY
 
 
 def test_the_longest_history_is_read_whole(tmp_path: Path) -> None:

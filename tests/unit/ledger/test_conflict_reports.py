@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 
 from p2pfs.ledger.conflict_reports import ConflictReporter
-from p2pfs.ledger.ledger_conflicts import conflict_key
+from p2pfs.ledger.conflict_rows import conflict_key
 from p2pfs.ledger.rows import Row, RowKey, Txn
-from p2pfs.ledger.storage.rules import Rules
+from p2pfs.ledger.storage.transaction_hooks import Rules
 
 KEY = RowKey("object", "bucket", "key")
 

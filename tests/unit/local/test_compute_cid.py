@@ -7,7 +7,6 @@ import os
 import random
 import subprocess
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -15,6 +14,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.formats.ipld.directory import DirEntry, build_directory, build_symlink
 from p2pfs.formats.ipld.import_profile import CHUNKERS, MIB, Profile, profile
+from p2pfs.formats.ipld.multihash import multihash
 from p2pfs.local import compute_cid
 from tests.unit.formats.ipld.dags import BlockDict, add_file
 
@@ -41,9 +41,7 @@ def test_files_and_streams_have_the_cid_of_the_layout(tmp_path: Path, chunker: s
     path = tmp_path / "file"
     path.write_bytes(NOISE[:size])
     expected = add_file([NOISE[:size]], made, BlockDict(), keeps=False)
-    seen: list[int] = []
-    assert compute_cid.identify(path, made, seen.append) == (expected.cid, size)
-    assert sum(seen) == size
+    assert compute_cid.identify(path, made) == (expected.cid, size)
     assert compute_cid.identify(io.BytesIO(NOISE[:size]), made) == (expected.cid, size)
     assert compute_cid.identify(ShortReader(NOISE[:size]), made) == (expected.cid, size)
 
@@ -75,16 +73,18 @@ CDC = Profile("fastcdc", 300, 64, 1024, is_fixed=False)
 
 @pytest.mark.parametrize("made", [SMALL, CDC], ids=["fixed", "fastcdc"])
 @pytest.mark.parametrize(("size", "changed"), [(999, 998), (4000, 1), (4000, 5000), (99_999, 5000), (65_537, 70_000)])
-def test_a_file_that_changes_meanwhile_is_refused(tmp_path: Path, made: Profile, size: int, changed: int) -> None:
+def test_a_file_that_changes_meanwhile_is_refused(
+    tmp_path: Path, made: Profile, size: int, changed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def change_and_hash(code: int, data: bytes) -> bytes:
+        os.truncate(path, changed)
+        return multihash(code, data)
+
+    monkeypatch.setattr(compute_cid, "multihash", change_and_hash)
     path = tmp_path / "file"
     path.write_bytes(NOISE[:size])
     with pytest.raises(errors.Refused, match=r"changed|shorter"):
-        compute_cid.identify(path, made, _once(lambda: os.truncate(path, changed)))
-
-
-def _once(act: Callable[[], None]) -> Callable[[int], None]:
-    left = [act]
-    return lambda _: left.pop()() if left else None
+        compute_cid.identify(path, made)
 
 
 def test_non_blocking_stream_is_rejected() -> None:
@@ -94,17 +94,6 @@ def test_non_blocking_stream_is_rejected() -> None:
 
     with pytest.raises(errors.Refused, match="non-blocking"):
         compute_cid.identify(Nothing(), SMALL)
-
-
-@pytest.mark.parametrize("error", [KeyboardInterrupt(), BrokenPipeError()], ids=["ctrl-c", "a broken pipe"])
-def test_progress_callback_error_propagates(tmp_path: Path, error: BaseException) -> None:
-    (tmp_path / "file").write_bytes(NOISE)
-
-    def progress(count: int) -> None:
-        raise error
-
-    with pytest.raises(type(error)):
-        compute_cid.identify(tmp_path / "file", profile(), progress)
 
 
 SCRIPT = """

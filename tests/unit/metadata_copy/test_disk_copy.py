@@ -13,12 +13,12 @@ import pytest
 from p2pfs import errors
 from p2pfs.catalog.catalog import INCOMPLETE_KEY
 from p2pfs.catalog.catalog_dump import header_line, read_header
-from p2pfs.disks.blocks import scrub_state
 from p2pfs.disks.datadir import is_data_dir, prepare_data_dir, write_atomically
 from p2pfs.disks.set import registry
 from p2pfs.disks.set.disk_identity import Directory
 from p2pfs.metadata_copy.disk_copy import BEFORE_LOSS, CATALOG, FOLDER, LEDGER, MetadataCopy, read_entry
 from p2pfs.metadata_copy.restore import Restored, restore
+from p2pfs.repair.scrub import scrub_schedule
 
 
 class Crash(BaseException):
@@ -73,7 +73,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
 
 def test_restored_node_does_not_count_its_old_blocks_as_verified(machine: Machine) -> None:
     machine.restore()
-    assert set(scrub_state.load(machine.new).verified_at) == {0}
+    assert set(scrub_schedule.load(machine.new).verified_at) == {0}
 
 
 def test_appends_reuse_the_stored_file_even_after_a_restart(machine: Machine) -> None:

@@ -10,9 +10,9 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.buckets.lifecycle import active_rules
-from p2pfs.buckets.read_only import MIRROR_ORIGIN, claim_key, violated_claim
+from p2pfs.buckets.mirror_write_guard import MIRROR_ORIGIN, claim_key, violated_claim
 from p2pfs.ledger.rows import Row, RowKey, Txn, value_of
-from p2pfs.mirror import history
+from p2pfs.mirror import point_in_time
 from p2pfs.mirror.mass_deletion import WINDOW_MS, LossWindow, keeps_content, windows_after_round
 from p2pfs.mirror.records import EVERYWHERE, Checkpoint, Mirror
 from p2pfs.mirror.source_rows import checked
@@ -32,13 +32,13 @@ def test_every_checkpoint_can_be_reconstructed(seed: int) -> None:
     for seq in range(60):
         row_key, epoch = KEY._replace(kind="version", version=rng.randrange(3)), len(states)
         if old := current.pop(row_key, None):
-            retained_key, value = history.retain(MIRROR, old, epoch)
+            retained_key, value = point_in_time.retain(MIRROR, old, epoch)
             retained[retained_key] = Row(retained_key, old.seq, value)
         if rng.random() < 0.7:
             current[row_key] = row(row_key, seq, arrived=epoch, size=seq)
         if rng.random() < 0.3:
             states.append(sorted(current.values()))
-    assert [sorted(history.as_of(it, current.values(), retained.values())) for it in range(len(states))] == states
+    assert [sorted(point_in_time.as_of(it, current.values(), retained.values())) for it in range(len(states))] == states
 
 
 @pytest.mark.parametrize(("gaps", "kept"), [
@@ -50,13 +50,13 @@ def test_every_checkpoint_can_be_reconstructed(seed: int) -> None:
 ])
 def test_the_last_complete_state_of_each_group_outlasts_the_retention(gaps, kept) -> None:
     overdue = [Checkpoint(number, 0, 0, tuple(it)) for number, it in enumerate(gaps)]
-    assert [it.epoch for it in history.still_needed(overdue)] == kept
+    assert [it.epoch for it in point_in_time.still_needed(overdue)] == kept
 
 
 def test_changes_are_those_between_states() -> None:
     lives = ("a", 1, 3), ("a", 3, 4), ("passing", 4, 4), ("a", 4, 5), ("b", 5, 6), ("", 8, 9), ("b", 9, math.inf)
-    spans = [history.Span(row(), {"acl": acl}, start, end) for acl, start, end in lives]
-    assert history.changes(spans, lambda it: it["acl"]) == [1, 5, 6, 9]
+    spans = [point_in_time.Span(row(), {"acl": acl}, start, end) for acl, start, end in lives]
+    assert point_in_time.changes(spans, lambda it: it["acl"]) == [1, 5, 6, 9]
 
 
 @pytest.mark.parametrize("rule", [
@@ -71,7 +71,7 @@ def test_half_copied_versions_are_arranged() -> None:
         return row(KEY._replace(kind="version", version=-id), id=id, **fields)
 
     def arranged(*rows: Row):
-        return [(it.row_key.kind, value_of(it)["id"], "is_null" in value_of(it)) for it in history.arranged(rows)]
+        return [(it.row_key.kind, value_of(it)["id"], "is_null" in value_of(it)) for it in point_in_time.arranged(rows)]
 
     others = version(5), version(7, is_null=True), version(3, is_null=True)
     assert arranged(*others) == [("object", 7, True), ("version", 5, False), ("version", 3, False)]

@@ -18,7 +18,8 @@ from hypothesis import strategies as st
 
 from p2pfs import errors
 from p2pfs.net import framed_socket as stream_module
-from p2pfs.net.framed_socket import MAX_DESCRIPTORS, Stream, TimeLimits
+from p2pfs.net.framed_socket import MAX_DESCRIPTORS, Stream
+from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol import wire
 from tests.sockets import IS_GREEN, SHORT, ScriptedSocket, Task, stream_pair
 

@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import Client, errors
-from p2pfs.access.identity import Identity
+from p2pfs.access.node_identity import Identity
 from p2pfs.config import load
 from p2pfs.net import certificates, tls
 from p2pfs.protocol import rights

@@ -13,15 +13,15 @@ import pytest
 
 from devtools.harness.certificates import self_signed
 from p2pfs import errors
-from p2pfs.access.identity import Identity
-from p2pfs.client.download.update_directory import copy_ranges
+from p2pfs.access.node_identity import Identity
+from p2pfs.client.download.reuse.old_version import copy_ranges
 from p2pfs.client.mirror_credentials import read_credentials
 from p2pfs.config.oidc import Provider
 from p2pfs.gateway.oidc.provider import ProviderClient
+from p2pfs.mirror import cluster_link
 from p2pfs.net import tls, webhook_client
 from p2pfs.net.socket_sink import MAX_UNSENT_BYTES, limit_unsent
 from p2pfs.node import certificate_watcher
-from p2pfs.node.mirror import cluster_link
 
 FORMS: dict[str, Callable[[str], bytes]] = {
     "byte-order mark": lambda text: text.encode("utf-8-sig"),

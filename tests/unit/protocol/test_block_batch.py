@@ -13,6 +13,7 @@ from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.protocol import block_batch, wire
+from p2pfs.protocol.block_verbs import NO_DISK, Listing, PutOutcomes, Tokens
 
 CIDS = st.binary(max_size=8).map(lambda data: CID(RAW, multihash(SHA2_256, data)))
 CID_TEXT = str(CID(RAW, multihash(SHA2_256, b"x"))).encode()
@@ -39,14 +40,14 @@ def test_full_batch_fits_in_message() -> None:
 
 @given(st.lists(st.tuples(CIDS, st.integers(0, 10**20 - 1)), min_size=1, max_size=20))
 def test_age_tokens_round_trip(tokens: list[tuple[CID, int]]) -> None:
-    assert block_batch.unpack_tokens(block_batch.pack_tokens(tokens)) == tokens
+    assert Tokens.from_body(Tokens(tokens).to_body()) == tokens
 
 
 def test_discard_line_limit() -> None:
     row = CID_TEXT + b" 1"
-    assert len(block_batch.unpack_tokens(b"\n".join([row] * 4096))) == 4096
+    assert len(Tokens.from_body(b"\n".join([row] * 4096))) == 4096
     with pytest.raises(errors.TooBig):
-        block_batch.unpack_tokens(b"\n".join([row] * 4097))
+        Tokens.from_body(b"\n".join([row] * 4097))
 
 
 @given(st.lists(CIDS, min_size=1, max_size=20))
@@ -56,7 +57,8 @@ def test_cids_round_trip(cids: list[CID]) -> None:
 
 @given(OUTCOMES)
 def test_outcomes_round_trip(outcomes: list[Any]) -> None:
-    back = block_batch.parse_outcomes(block_batch.format_outcomes(outcomes), len(outcomes))
+    outcomes = [it if isinstance(it, errors.P2pfsError) else (NO_DISK, it) for it in outcomes]
+    back = PutOutcomes.from_body(PutOutcomes(outcomes).to_body())
     assert [(type(outcome), str(outcome)) for outcome in back] == [
         (type(outcome), str(outcome)) for outcome in outcomes
     ]
@@ -68,7 +70,7 @@ def test_outcomes_round_trip(outcomes: list[Any]) -> None:
 def test_any_bytes_parse_or_are_rejected(body: bytes) -> None:
     for parse in (
         lambda: block_batch.unpack(memoryview(body)), lambda: block_batch.unpack_cids(body, 5),
-        lambda: block_batch.parse_outcomes(body, 2), lambda: block_batch.parse_outcome(body),
+        lambda: PutOutcomes.from_body(b"- " + body), lambda: Listing.from_body(body),
     ):
         with contextlib.suppress(errors.ProtocolError):
             parse()
@@ -89,4 +91,4 @@ def test_invalid_batches_are_rejected(body: bytes, what: str) -> None:
 
 def test_long_errors_are_truncated() -> None:
     outcomes = [errors.NoSpace("ü" * 10_000)] * block_batch.MAX_BLOCKS_PER_BATCH
-    assert len(block_batch.format_outcomes(outcomes)) < wire.MAX_MESSAGE
+    assert len(PutOutcomes(outcomes).to_body()) < wire.MAX_MESSAGE

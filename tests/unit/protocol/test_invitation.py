@@ -90,10 +90,12 @@ def test_a_missing_doubled_or_swapped_character_is_refused(at: int) -> None:
 
 @given(st.text(max_size=700) | st.text("abcdefghijklmnopqrstuvwxyz234567", max_size=700).map(PREFIX.__add__))
 def test_any_text_is_refused_and_not_quoted(text: str) -> None:
-    with pytest.raises(errors.Refused) as refused:
-        parse_token(text)
-    digits = text.removeprefix(PREFIX)
-    assert len(digits) < 12 or digits not in str(refused.value)
+    def refusal(text: str) -> str:
+        with pytest.raises(errors.Refused) as refused:
+            parse_token(text)
+        return str(refused.value)
+
+    assert refusal(text) in (refusal(""), refusal(PREFIX))
 
 
 @given(st.binary(max_size=400))

@@ -23,7 +23,6 @@ WORDS: dict[str, st.SearchStrategy[Any]] = {
         st.binary(min_size=32, max_size=32).map(lambda digest: b"\x12\x20" + digest), st.just(1),
     ),
     "number, below 0 before 1970": st.integers(1 - 2**63, 2**63 - 1),
-    "check|renew|count": st.sampled_from(["check", "renew"]),
 }
 ROWS = [*wire.VERBS.values(), *wire.RECORDS.values()]
 
@@ -31,7 +30,9 @@ ROWS = [*wire.VERBS.values(), *wire.RECORDS.values()]
 @st.composite
 def lines(draw: st.DrawFn) -> tuple[wire.Verb, list[Any], int]:
     verb = draw(st.sampled_from(ROWS))
-    args = [draw(WORDS[kind.name]) for _, kind in verb.args]
+    args = [
+        draw(st.sampled_from(kind.name.split("|")) if "|" in kind.name else WORDS[kind.name]) for _, kind in verb.args
+    ]
     return verb, args, draw(st.integers(0, verb.max_body or 0))
 
 

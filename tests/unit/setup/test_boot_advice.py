@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from devtools.harness import loop_disk
-from p2pfs.disks.set.drives import Mount, mount_of
+from p2pfs.disk_health.drives import Mount, mount_of
 from p2pfs.health.capacity import DiskSpace
 from p2pfs.setup import new_disks
 

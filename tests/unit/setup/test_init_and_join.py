@@ -17,17 +17,23 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import config, errors
-from p2pfs.access.identity import Identity, warn_if_id_unset
+from p2pfs.access.node_identity import Identity, warn_if_id_unset
+from p2pfs.access.verbs import JoinResponse
 from p2pfs.base import ini
 from p2pfs.protocol.invitation import InvitationToken, format_token
+from p2pfs.protocol.wire import decode_body
 from p2pfs.setup import node_files, s3_quickstart
 from p2pfs.setup.init import init
-from p2pfs.setup.join import JoinResponse, _listen_address, join, parse_join_response
+from p2pfs.setup.join import _listen_address, checked_response, join
 
 SECRET = "s" * 40
 EXPIRES = 1_800_000_000
 TOKEN = InvitationToken("127.0.0.1:1", "0" * 32, EXPIRES, bytes(16))
 GOOD = {"secrets": [SECRET, "t" * 40], "seeds": ["10.0.0.1:4801"], "options": {"cluster.replicas": "2"}}
+
+
+def parse_join_response(body):
+    return checked_response(decode_body(JoinResponse, body))
 
 
 @pytest.fixture(autouse=True)
@@ -145,12 +151,16 @@ def test_token_expiry_is_checked_before_connecting(tmp_path: Path) -> None:
 
 
 def test_default_listen_address_follows_route(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert _listen_address(TOKEN) == "127.0.0.1:4801"
-    assert _listen_address(TOKEN._replace(address="localhost:5")) in ("127.0.0.1:4801", "[::1]:4801")
+    assert _listen_address(TOKEN, is_part_time=False) == "127.0.0.1:4801"
+    assert _listen_address(TOKEN, is_part_time=True) == "127.0.0.1:4801"
+    assert _listen_address(TOKEN._replace(address="localhost:5"), False) in ("127.0.0.1:4801", "[::1]:4801")
     with pytest.raises(errors.Unreachable):
-        _listen_address(TOKEN._replace(address="there-is-no-such-host.invalid:5"))
+        _listen_address(TOKEN._replace(address="there-is-no-such-host.invalid:5"), False)
+    monkeypatch.setattr("p2pfs.setup.join.host_towards", lambda address: "10.0.0.2")
+    assert _listen_address(TOKEN, is_part_time=False) == "10.0.0.2:4801"
+    assert _listen_address(TOKEN, is_part_time=True) == "0.0.0.0:4801"
     monkeypatch.setenv("P2PFS_NODE_LISTEN", "10.0.0.2:4900")
-    assert _listen_address(TOKEN) == "10.0.0.2:4900"
+    assert _listen_address(TOKEN, is_part_time=True) == "10.0.0.2:4900"
 
 
 # --- the join response -----------------------------------------------------------------------------------

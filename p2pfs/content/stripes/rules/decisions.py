@@ -1,18 +1,20 @@
 """Decides where the blocks of a stripe belong, and which of them to copy or rebuild now.
 
 Like `repair/audit/block_decisions.py`, this is pure, and each node decides from its own view. Repair only adds copies.
-But a copy that is not on the member chosen here becomes surplus, so `repair/removal.py` checks the choice again.
+But a copy that is not on the member chosen here becomes surplus, so `repair/removal_rule.py` checks the choice again.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Sequence, Set
+from collections.abc import Container, Iterable, Sequence, Set
+from operator import itemgetter
 from typing import NamedTuple
 
 from p2pfs.content.stripes.rules.placement import Host, Topology, next_member, place
-from p2pfs.content.stripes.rules.survival import Location, Locations, Survival, planned_survival, survival_of
+from p2pfs.content.stripes.rules.survival import Location, Locations, planned_survival, survival_of, weakest
 from p2pfs.formats.ipld.multihash import shard_of
+from p2pfs.formats.stripes.status_records import StripeCounts, Survival
 from p2pfs.formats.stripes.stripe import Stripe
 
 
@@ -136,3 +138,27 @@ def _avoid_full_disks(topology: Topology, stripe: Stripe, locations: Locations, 
         has_room = host.free_disks > 0 or is_on(host, position)
         if host.is_reachable and (shares_disk or not has_room):
             members[position] = substitute(position) or host.id
+
+
+# --- counts --------------------------------------------------------------------------------------------
+# Counts stripes by their state.
+
+def count_stripe(stripe: Stripe, assessment: Assessment, is_certain: bool) -> StripeCounts:
+    """Return the counts of one stripe. `is_certain` means that every possible holder responded."""
+    survival, sizes = assessment.survival, stripe.sizes
+    is_short = survival.disks < stripe.policy.parity or not survival.covers(assessment.planned)
+    left_bytes = sum(sizes[it] for it in assessment.absent if not assessment.lacks_space)
+    return StripeCounts(
+        1, sum(stripe.leaf_sizes), sum(sizes), degraded=int(is_short and survival.disks > 0),
+        at_risk=int(survival.disks == 0), unreachable=int(survival.disks < 0 and not is_certain),
+        lost=int(survival.disks < 0 and is_certain), left_bytes=left_bytes,
+        read_bytes=sum(stripe.leaf_sizes) if is_short and left_bytes else left_bytes, survival=survival,
+    )
+
+
+def total_counts(counts: Iterable[StripeCounts]) -> StripeCounts:
+    """Sum the counts, and take the weakest survival."""
+    rows = list(counts)  # each HEALTH sums thousands, and `zip` would make an object for each
+    survivals = {it.survival for it in rows if it.survival}
+    sums = [sum(map(itemgetter(column), rows)) for column in range(len(StripeCounts._fields) - 1)]
+    return StripeCounts._make([*sums, weakest(survivals) if survivals else None])

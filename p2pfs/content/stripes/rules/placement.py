@@ -7,11 +7,11 @@ replica would be.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from p2pfs.formats.ipld.multihash import shard_of
-from p2pfs.formats.placement import Placement
+from p2pfs.formats.placement import PART_TIME_ZONE, Placement
 from p2pfs.formats.stripes.stripe import Stripe
 
 
@@ -61,13 +61,18 @@ class Topology(NamedTuple):
         return any(it.absent_disks for it in self.hosts.values())
 
     @property
-    def is_regular(self) -> bool:
+    def has_room_on_all_disks(self) -> bool:
         """Whether every block belongs where `place` says, because no disk is full or absent."""
         return not self.lacks_disk and all(it.free_disks == it.disks for it in self.hosts.values())
 
     def with_disks(self, disks: Callable[[Host], int]) -> Topology:
         """Return the view in which each member has this many disks, or one."""
         return self._replace(hosts={id: it._replace(disks=max(1, disks(it))) for id, it in self.hosts.items()})
+
+    def without(self, ids: Container[str]) -> Topology:
+        """Return the view in which these members cannot be reached."""
+        hosts = {id: it._replace(is_reachable=False) if id in ids else it for id, it in self.hosts.items()}
+        return self._replace(hosts=hosts)
 
     def for_new_blocks(self) -> Topology:
         """Return the view without the disks that are full."""
@@ -93,14 +98,15 @@ def next_member(
 ) -> str | None:
     """Return the member for a block of this shard, given the members of other blocks; None if none is allowed.
 
-    In order of importance: no disk gets two blocks, no member and then no zone more than `parity`, and members and
-    then zones get equally many.
+    In order of importance: the part-time members together get no more than `parity`, no disk gets two blocks, no member
+    and then no zone more than `parity`, and members and then zones get equally many.
     """
     zones = [*map(topology.zone_of, taken)]
 
-    def load(host: Host) -> tuple[int, bool, bool, int, int]:
+    def load(host: Host) -> tuple[bool, int, bool, bool, int, int]:
         blocks, in_zone = taken.count(host.id), zones.count(host.zone)
-        return blocks // host.disks, blocks >= parity, in_zone >= parity, blocks, in_zone
+        is_needed_at_night = host.zone == PART_TIME_ZONE and in_zone >= parity
+        return is_needed_at_night, blocks // host.disks, blocks >= parity, in_zone >= parity, blocks, in_zone
 
     best = min(filter(is_allowed, topology.owners(shard)), key=load, default=None)
     return best and best.id

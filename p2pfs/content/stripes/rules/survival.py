@@ -5,13 +5,11 @@ from __future__ import annotations
 import collections
 import itertools
 from collections.abc import Callable, Hashable, Iterable, Sequence, Set
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
 from p2pfs.content.stripes.rules.placement import Host, Topology, place_shards
-from p2pfs.formats.json_records import (
-    between,
-)
 from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes.status_records import Survival
 
 
 class Location(NamedTuple):
@@ -23,29 +21,6 @@ class Location(NamedTuple):
 
 Locations = Sequence[Set[Location]]
 """The locations of each block of a stripe, by position."""
-_Losses = Annotated[int, between(-1, 2**63 - 1)]
-
-
-class Survival(NamedTuple):
-    """How many disks, or nodes, or zones can be lost, whichever they are. All are -1 if too few blocks are left."""
-
-    disks: _Losses
-    nodes: _Losses
-    zones: _Losses
-
-    def covers(self, other: Survival) -> bool:
-        """Return whether this survives everything that `other` does."""
-        return all(ours >= theirs for ours, theirs in zip(self, other, strict=True))
-
-    @property
-    def text(self) -> str:
-        """What is survived, in words: "the loss of any 2 disks, or any 1 node"."""
-        if self.disks <= 0:
-            return "no further loss"
-        zones = self.zones * (self.zones < self.nodes)  # they are equal if each node is a zone of its own
-        counts = {"disk": self.disks * (self.disks > self.nodes), "node": self.nodes, "zone": zones}
-        losses = [f"any {count} {kind}{'s' * (count > 1)}" for kind, count in counts.items() if count]
-        return f"the loss of {', or '.join(losses)}" + ("" if self.nodes else ", but not of a whole node")
 
 
 UNREADABLE = Survival(-1, -1, -1)

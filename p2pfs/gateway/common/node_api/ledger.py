@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator, Sequence
-from typing import Any
 
+from p2pfs.buckets.gateway_verbs import CHANGE, CLOCK, ROWS, RowQuery, Rows
 from p2pfs.buckets.names import is_bucket_name
 from p2pfs.buckets.rows import BucketInfo, WireRow, bucket_row_key, to_bucket
 from p2pfs.cluster.cluster_time import prefer_own
@@ -20,28 +20,19 @@ CLOCK_TTL_S = 1.0
 
 
 class LedgerClient:
-    """The requests ROWS and CHANGE."""
+    """The requests ROWS and CHANGE, and the clock."""
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._clock_cache: TtlCache[float] = TtlCache(1)
 
-    def rows(self, allow_stale: bool = False, **fields: Any) -> dict[str, Any]:
-        """Send a ROWS request with these fields. It is linearizable, unless `allow_stale` lets this node's replica do.
-        """
-        if allow_stale:
-            fields["is_old_enough"] = True
-        response = rest = self._transport.query("ROWS", fields)
-        while rest.pop("is_cut", False):
-            rows = response["rows"]
-            rest = self._transport.query("ROWS", fields | {"after": rows[-1][:4], "limit": fields["limit"] - len(rows)})
-            rows += rest["rows"]
-        return response
+    def rows(self, query: RowQuery, allow_stale: bool = False) -> Rows:
+        """Send queries. They are linearizable, unless `allow_stale` lets this node's replica do."""
+        return self._transport.call(ROWS, query._replace(is_old_enough=allow_stale))
 
-    def rows_at(self, row_keys: Sequence[RowKey], allow_stale: bool = False) -> list[WireRow | None]:
+    def rows_at(self, row_keys: Sequence[RowKey], allow_stale: bool = False) -> Sequence[WireRow | None]:
         """Read rows from one snapshot. A missing one is None."""
-        found: list[WireRow | None] = self.rows(allow_stale, places=row_keys)["places"]
-        return found
+        return self.rows(RowQuery(places=row_keys), allow_stale).places
 
     def rows_after(
         self, after: RowKey, limit: int, until: str | None = None, allow_stale: bool = True
@@ -50,9 +41,12 @@ class LedgerClient:
 
         By default this reads the node's replica, which an earlier linearizable read has brought up to date.
         """
-        bounds = {} if until is None else {"until": until}
-        page: list[WireRow] = self.rows(allow_stale, after=after, limit=limit, **bounds)["rows"]
-        return page
+        page = self.rows(RowQuery(after=after, limit=limit, until=until), allow_stale)
+        rows = list(page.rows)
+        while page.is_cut:
+            page = self.rows(RowQuery(after=rows[-1][:4], limit=limit - len(rows), until=until), allow_stale)
+            rows += page.rows
+        return rows
 
     def pages(self, after: RowKey, size: int, until: str | None = None) -> Iterator[list[WireRow]]:
         """Yield all rows of `rows_after`, a page at a time."""
@@ -72,28 +66,25 @@ class LedgerClient:
 
     def row_usage(self, kind: str, bucket: str) -> tuple[int, int]:
         """Return the number and the total bytes of a bucket's rows of one kind, from this node's replica."""
-        count, size = self.rows(allow_stale=True, usage=[kind, bucket])["usage"]
+        count, size = self.rows(RowQuery(usage=[kind, bucket]), allow_stale=True).usage
         return count, size
 
     def bucket_policy(self, bucket: str) -> Redundancy:
         """Return the redundancy policy for new objects of a bucket."""
-        return Redundancy(*self.rows(policy=bucket, allow_stale=True)["policy"])
+        return Redundancy(*self.rows(RowQuery(policy=bucket), allow_stale=True).policy)
 
     def stamp_ms(self) -> int:
         """Return the cluster time to record as the start of an age or a retention period."""
         offset_ms = self._clock_cache.get_or_fetch(
-            "", lambda: self._transport.query("ROWS", {"clock": True})["stamp_ms"] - time.monotonic() * 1000,
-            CLOCK_TTL_S,
+            "", lambda: self._transport.call(CLOCK, None).stamp_ms - time.monotonic() * 1000, CLOCK_TTL_S,
         )
         return prefer_own(time.time_ns() // 1_000_000, int(offset_ms + time.monotonic() * 1000))
 
     def confirmed_ms(self) -> int | None:
         """Return the time against which retention expires, or None until a majority of members confirms it."""
-        confirmed_ms: int | None = self._transport.query("ROWS", {"clock": True})["confirmed_ms"]
-        return confirmed_ms
+        return self._transport.call(CLOCK, None).confirmed_ms
 
     def change(self, change: Txn) -> int | RowKey:
         """Commit a ledger transaction. Return its sequence number, or the key of a row that changed since it was read.
         """
-        outcome: Any = self._transport.query("CHANGE", change.to_wire()).get("outcome")
-        return outcome if isinstance(outcome, int) else RowKey(*outcome)
+        return self._transport.call(CHANGE, change).outcome

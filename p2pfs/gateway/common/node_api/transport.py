@@ -10,6 +10,7 @@ from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.net.client_connection import ResponseStream
 from p2pfs.protocol import wire
+from p2pfs.protocol.verbs import Request, Response, Streaming, Verb
 
 
 class Transport:
@@ -18,20 +19,13 @@ class Transport:
     def __init__(self, calls: Calls, deadline: Callable[[], Deadline]) -> None:
         self.calls, self.deadline = calls, deadline
 
-    def call(self, verb: str, body: bytes) -> bytes:
-        """Send a request to the node and return the response body."""
-        return self.calls.request(self.deadline(), verb, body=body)
-
-    def query(self, verb: str, fields: dict[str, Any]) -> dict[str, Any]:
-        """Like `call`, with a JSON object each way."""
-        return self.calls.query(self.deadline(), verb, fields)
-
-    def result_of(self, verb: str, fields: dict[str, Any]) -> bytes:
-        """Send a streaming request and return only its final result."""
-        return self.calls.stream(self.deadline(), verb, body=wire.dump_json(fields)).end
+    def call(self, verb: Verb[Request, Response], request: Request, content: bytes | None = None) -> Response:
+        """See `Calls.call`."""
+        return self.calls.call(self.deadline(), verb, request, content)
 
     @contextmanager
-    def stream(self, verb: str, *args: Any, body: bytes | None = None) -> Iterator[ResponseStream]:
+    def stream(self, verb: Streaming[Request, bytes, Any], request: Request) -> Iterator[ResponseStream]:
         """Send a streaming request, and hold its connection while the caller reads the response."""
+        words, body = wire.encode_request(verb, request)
         with self.calls.pool.connection(self.deadline()) as connection:
-            yield connection.stream(verb, *args, body=body)
+            yield connection.stream(verb.name, *words, body=body)

@@ -7,17 +7,17 @@ from contextlib import AbstractContextManager, closing, contextmanager
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.buckets.uploads import UploadRequest, Written
-from p2pfs.client.answers import Imported
+from p2pfs.buckets.gateway_verbs import NODE_SETTINGS, UPLOAD, Committed, UploadRequest, Written
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
-from p2pfs.client.upload.receipts import Stored
-from p2pfs.formats.json_records import decode, encode
-from p2pfs.gateway.common.node_api.ledger import LedgerClient
+from p2pfs.client.upload.receipts import Stored, parse_receipt
+from p2pfs.formats.json_records import decode
 from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http.body import RawBody
 from p2pfs.ledger.rows import RowKey, Txn
+from p2pfs.local.file_selection import FileSelection
 from p2pfs.net.pacing.sending import Chunks
+from p2pfs.pins.verbs import IMPORT, STORE, Imported, Receipt, StoreOptions
 from p2pfs.protocol import wire
 
 ChunkSource = Callable[[Callable[[], None]], Chunks]
@@ -27,7 +27,7 @@ While it waits it calls the given keep-alive, since the node drops a silent uplo
 """
 
 
-class UploadStream(RequestStream):
+class UploadStream(RequestStream[Committed]):
     """An upload that is open on the node. After an error, it is closed."""
 
     is_committed = False
@@ -52,35 +52,35 @@ class UploadStream(RequestStream):
     def commit(self, change: Txn) -> int | RowKey:
         """Like `LedgerClient.change`, for a transaction that names the content. It may be repeated until one succeeds.
         """
-        self.record("COMMIT", body=wire.dump_json(change.to_wire()))
+        self.record("COMMIT", body=wire.encode_body(change))
         if (conflict := next(self._response, None)) is not None:
-            return RowKey(*wire.parse_json(conflict, list))
+            return wire.decode_body(Committed, conflict).outcome
         self.is_committed = True
-        return int(wire.parse_json(self._response.result, dict)["outcome"])
+        return wire.decode_body(Committed, self._response.result).outcome
 
 
-class Uploads:
+class UploadClient:
     """The requests STORE, IMPORT and UPLOAD."""
 
-    def __init__(self, transport: Transport, ledger: LedgerClient) -> None:
-        self._transport, self._ledger = transport, ledger
+    def __init__(self, transport: Transport) -> None:
+        self._transport = transport
         self._leaf_cache: TtlCache[int] = TtlCache(1)
 
-    def store_chunks(self, source: ChunkSource, options: dict[str, Any]) -> Stored:
+    def store_chunks(self, source: ChunkSource, options: StoreOptions) -> Stored:
         """Store a file that arrives in pieces. If `source` raises, nothing is pinned."""
         with self.open_store(options) as out:
             _send_chunks(out, source)
-            return decode(Stored, out.end())
+            return parse_receipt(out.end(), FileSelection())
 
-    def open_store(self, options: dict[str, Any]) -> AbstractContextManager[RequestStream]:
+    def open_store(self, options: StoreOptions) -> AbstractContextManager[RequestStream[Receipt]]:
         """Open a STORE request whose records the caller sends. If the `with` block raises, nothing is pinned."""
-        return open_request(self._transport.calls, "STORE", options, self._transport.deadline(), None)
+        return open_request(self._transport.calls, STORE, options, self._transport.deadline(), None)
 
-    def import_chunks(self, source: ChunkSource, options: dict[str, Any]) -> Imported:
+    def import_chunks(self, source: ChunkSource, options: StoreOptions) -> Imported:
         """Import a CAR that arrives in pieces. If `source` raises, nothing is pinned."""
-        with open_request(self._transport.calls, "IMPORT", options, self._transport.deadline(), None) as out:
+        with open_request(self._transport.calls, IMPORT, options, self._transport.deadline(), None) as out:
             _send_chunks(out, source, is_file=False)
-            return decode(Imported, out.end())
+            return out.end()
 
     @contextmanager
     def open_upload(self, request: UploadRequest) -> Iterator[UploadStream]:
@@ -89,19 +89,17 @@ class Uploads:
         with pool.connection(deadline) as connection:
             stream = None
             try:
-                yield (stream := UploadStream(connection, deadline, "UPLOAD", encode(request), None, pool.is_local))
+                yield (stream := UploadStream(connection, deadline, UPLOAD, request, None, pool.is_local))
             finally:
                 if stream is None or not stream.is_committed:
                     connection.close()
 
     def leaf_bytes(self) -> int:
-        """Return the size up to which content may be sent with WRITE. It follows the node's chunker within a second."""
-        return self._leaf_cache.get_or_fetch(
-            "", lambda: self._ledger.rows(leaf_bytes=True, allow_stale=True)["leaf_bytes"], ttl_s=1.0
-        )
+        """Return the size up to which content may be sent with WRITEOBJECTS, as of at most a second ago."""
+        return self._leaf_cache.get_or_fetch("", lambda: self._transport.call(NODE_SETTINGS, None).leaf_bytes, 1.0)
 
 
-def _send_chunks(out: RequestStream, source: ChunkSource, is_file: bool = True) -> None:
+def _send_chunks(out: RequestStream[Any], source: ChunkSource, is_file: bool = True) -> None:
     if is_file:
         out.record("FILE", b"-")
     with closing(source(out.keepalive)) as chunks:

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from p2pfs import errors
+from p2pfs.access.verbs import KEYSECRET, SecretRequest
 from p2pfs.buckets.rows import BucketInfo
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.s3.auth.authorization import authorize_acl
-from p2pfs.gateway.s3.object_responses import requested_version, update_version
-from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.authorization import authorize_acl
+from p2pfs.gateway.s3.request import S3Request, requested_version, update_version
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats.access import acls, policies, public_access
@@ -45,7 +43,7 @@ def policy(request: S3Request) -> S3Response:
         return S3Response(bucket.policy.encode(), content_type="application/json")
     new_policy = read_policy(request.node, request.bucket, request.document()) if request.method == "PUT" else ""
 
-    def decide(current: BucketInfo) -> dict[str, Any]:
+    def decide(current: BucketInfo) -> dict[str, object]:
         public_access.check_policy(current, new_policy)
         return {"policy": new_policy}
 
@@ -57,7 +55,7 @@ def read_policy(node: NodeClient, bucket: str, body: bytes) -> str:
     """Return the text of a valid policy. Raises S3Error MalformedPolicy."""
     def get_role(access_key: str) -> str | None:
         try:
-            return str(node.access.signer(access_key)["role"])
+            return node.transport.call(KEYSECRET, SecretRequest(access_key)).key.role
         except errors.NotFound:
             return None
 
@@ -102,7 +100,7 @@ def ownership(request: S3Request) -> S3Response:
         root = read(request.document(), "OwnershipControls", "Rule Rule/ObjectOwnership")
         setting = read_ownership(value_at(root, "Rule/ObjectOwnership") or "none")
 
-    def decide(current: BucketInfo) -> dict[str, Any]:
+    def decide(current: BucketInfo) -> dict[str, object]:
         if setting == OWNERSHIPS[0] and current.acl:
             raise S3Error("InvalidBucketAclWithObjectOwnership")
         return {"ownership": setting}

@@ -8,16 +8,15 @@ from typing import Any
 
 from p2pfs.access.key_format import REGION
 from p2pfs.buckets.events.event_rules import Rule, as_written
+from p2pfs.buckets.gateway_verbs import NODE_SETTINGS
 from p2pfs.buckets.lifecycle import pack, unpack
 from p2pfs.buckets.rows import BucketInfo
 from p2pfs.gateway.buckets.default_encryption import set_default_encryption
-from p2pfs.gateway.s3.addressing import VIRTUAL_HOST_HINT
-from p2pfs.gateway.s3.auth.authorization import authorize, authorize_acl, authorize_inputs
+from p2pfs.gateway.s3.authorization import authorize, authorize_acl, authorize_inputs
 from p2pfs.gateway.s3.handlers.access_control import OWNERSHIP
 from p2pfs.gateway.s3.handlers.put_object import MAX_OBJECT_TAGS
-from p2pfs.gateway.s3.object_responses import requested_version, update_version, version_header
-from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.gateway.s3.request import VIRTUAL_HOST_HINT, S3Request, requested_version, update_version
+from p2pfs.gateway.s3.response import S3Response, version_header, xml_response
 from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats import checks, lifecycle_xml
 from p2pfs.s3_formats.access import acls
@@ -113,7 +112,7 @@ def versioning(request: S3Request) -> S3Response:
         return xml_response("VersioningConfiguration", [("Status", bucket.versioning or None)])
     status = read_versioning(request.document())
 
-    def decide(current: BucketInfo) -> dict[str, Any]:
+    def decide(current: BucketInfo) -> dict[str, object]:
         checks.check_versioning(current, status)
         return {"versioning": status}
 
@@ -151,21 +150,14 @@ def _tags_response(tags: dict[str, str], headers: dict[str, str] | None = None) 
     return xml_response("Tagging", [("TagSet", tag_set)], headers)
 
 
-UNSUPPORTED = {
-    "replication": "ReplicationConfigurationNotFoundError",
-}
-"""Unsupported settings, each with the error code that clients expect when it is not configured."""
-
-
-def unsupported(request: S3Request) -> S3Response:
-    """Handle an unsupported setting: Get finds none, Delete succeeds, and Put is rejected rather than ignored."""
+def replication(request: S3Request) -> S3Response:
+    """Handle replication, which no bucket has: Get finds none, Delete succeeds, and Put is rejected, not ignored."""
     request.backend.bucket(request.bucket)
-    name = next(it for it in UNSUPPORTED if it in request.query)
     if request.method == "GET":
-        raise S3Error(UNSUPPORTED[name], BucketName=request.bucket)
+        raise S3Error("ReplicationConfigurationNotFoundError", BucketName=request.bucket)
     if request.method == "DELETE":
         return S3Response(status=204)
-    raise S3Error("NotImplemented", f"Bucket {name} is not supported")
+    raise S3Error("NotImplemented", "Bucket replication is not supported")
 
 
 FIXED: dict[str, tuple[str, list[tuple[str, Any]]]] = {
@@ -217,7 +209,7 @@ def notification_rules(request: S3Request) -> S3Response:
         raise invalid(f"{SKIP_VALIDATION} must be true or false", SKIP_VALIDATION, request.headers[SKIP_VALIDATION])
     rules = read_rules(request.document())
     if rules:
-        _check_targets(rules, request.node.ledger.rows(webhooks=True, allow_stale=True)["webhooks"])
+        _check_targets(rules, request.node.transport.call(NODE_SETTINGS, None).webhooks)
     request.backend.update_bucket(bucket, **bucket_fields(rules))
     return S3Response(status=200)
 

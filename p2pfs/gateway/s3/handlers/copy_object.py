@@ -9,19 +9,17 @@ from urllib.parse import unquote
 from p2pfs.buckets import encryption
 from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets import sse, sse_c
+from p2pfs.gateway.buckets.copy_by_reference import share_content
 from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.buckets.preconditions import check_read, write_check
-from p2pfs.gateway.buckets.shared_content import share_content
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
-from p2pfs.gateway.common.upload_body import Upload
-from p2pfs.gateway.http.threads import compute
-from p2pfs.gateway.s3.addressing import decode_source
-from p2pfs.gateway.s3.auth import authorization
+from p2pfs.gateway.common.upload_body import UploadBody
+from p2pfs.gateway.http.threads_and_buffers import compute
+from p2pfs.gateway.s3 import authorization
 from p2pfs.gateway.s3.handlers.get_object import reader
 from p2pfs.gateway.s3.handlers.put_object import new_key, parse_metadata
-from p2pfs.gateway.s3.object_responses import expiration_header, version_header
-from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.gateway.s3.request import S3Request, decode_source
+from p2pfs.gateway.s3.response import S3Response, expiration_header, version_header, xml_response
 from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats import checksums, encryption_config
 from p2pfs.s3_formats.access import acls
@@ -82,7 +80,7 @@ def _is_readable(request: S3Request, source: str) -> bool:
 def resolve_source(request: S3Request) -> tuple[CopySource, Object]:
     """Authorize and look up the source of a copy, and check its preconditions. Raises S3Error."""
     origin = parse_source(request.headers[SOURCE])
-    if Upload(request.body, content=request.payload()).read(1):
+    if UploadBody(request.body, content=request.payload()).read(1):
         raise S3Error("InvalidRequest", f"A request with {SOURCE} must not have a body")
     if request.headers.get(SOURCE_OWNER, acls.OWNER_ID) != acls.OWNER_ID:
         raise S3Error("AccessDenied", f"{SOURCE_OWNER}: the owner of all buckets is {acls.OWNER_ID}")
@@ -195,7 +193,5 @@ def _has_directive(headers: Mapping[str, str], subject: str, alternative: str) -
     name = f"x-amz-{subject}-directive"
     directive = headers.get(name, "COPY")
     if directive not in ("COPY", alternative):
-        raise S3Error(
-            "InvalidArgument", f"{name} must be COPY or {alternative}", ArgumentName=name, ArgumentValue=directive
-        )
+        raise invalid_argument(name, f"must be COPY or {alternative}", directive)
     return directive == alternative

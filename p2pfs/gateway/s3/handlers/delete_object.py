@@ -7,10 +7,9 @@ from typing import Any
 from p2pfs import errors
 from p2pfs.gateway.buckets.batch_deletion import DeleteOp, Outcome, delete_all
 from p2pfs.gateway.buckets.preconditions import DeleteConditions
-from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.object_responses import version_header
+from p2pfs.gateway.s3 import authorization
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.gateway.s3.response import S3Response, version_header, xml_response
 from p2pfs.protocol.rights import Right
 from p2pfs.s3_formats.checks import check_key
 from p2pfs.s3_formats.error_codes import S3Error

@@ -1,11 +1,13 @@
-"""The handlers for GetObject and HeadObject."""
+"""The handlers for GetObject, HeadObject and GetObjectAttributes."""
 
 from __future__ import annotations
 
 import functools
 import re
 from collections.abc import Mapping
+from itertools import islice
 from posixpath import splitext
+from typing import Any
 from urllib.parse import unquote
 
 from p2pfs.base.terminal import is_text
@@ -17,17 +19,13 @@ from p2pfs.gateway.buckets.preconditions import check_read
 from p2pfs.gateway.buckets.sse_c import check_key, read_key
 from p2pfs.gateway.http.conditional import ByteRange, Unsatisfiable, single_range
 from p2pfs.gateway.http.streaming import RangeBody, Read
-from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.object_responses import (
-    checksum_headers,
-    expiration_header,
-    require_content,
-    version_header,
-)
-from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3 import authorization
+from p2pfs.gateway.s3.paging import parse_count
+from p2pfs.gateway.s3.request import S3Request, requested_version, require_content
+from p2pfs.gateway.s3.response import S3Response, checksum_headers, expiration_header, version_header, xml_response
 from p2pfs.s3_formats import object_lock_xml
-from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.checksums import elements, elements_with_type
+from p2pfs.s3_formats.error_codes import S3Error, invalid_argument
 from p2pfs.s3_formats.header_text import META, STORAGE_CLASS, STORED_HEADERS, check_value, encode_metadata, is_name
 from p2pfs.s3_formats.xml_documents import MAX_PARTS
 
@@ -149,10 +147,50 @@ def select_range(request: S3Request, obj: Object, headers: dict[str, str]) -> tu
 
 def _part_range(text: str, obj: Object) -> ByteRange:
     if not re.fullmatch("[0-9]{1,20}", text) or not 1 <= int(text) <= MAX_PARTS:
-        raise S3Error("InvalidArgument", f"partNumber must be a whole number from 1 to {MAX_PARTS}",
-                      ArgumentName="partNumber")
+        raise invalid_argument("partNumber", f"must be a whole number from 1 to {MAX_PARTS}")
     number, sizes = int(text), obj.part_sizes or [obj.length]
     if number > len(sizes):
         raise S3Error("InvalidPartNumber")
     start = sum(sizes[: number - 1])
     return ByteRange(start, start + sizes[number - 1])
+
+
+# --- attributes -----------------------------------------------------------------------------------------
+
+ATTRIBUTES_HEADER = "x-amz-object-attributes"
+MAX_LISTED_PARTS = 1000
+
+
+def attributes(request: S3Request) -> S3Response:
+    """Handle GetObjectAttributes: return as XML what the `x-amz-object-attributes` header selects."""
+    sse.reject_on_read(request.headers)
+    obj = requested_version(request)
+    check_key(obj.encryption, read_key(request.headers))
+    available: dict[str, object] = {
+        "ETag": obj.etag, "Checksum": elements_with_type(obj.sums) or None,
+        "ObjectParts": _parts_elements(request, obj), "StorageClass": obj.storage_class, "ObjectSize": obj.length,
+    }
+    requested = {name.strip() for name in request.headers.get(ATTRIBUTES_HEADER, "").split(",")}
+    if not requested <= available.keys():
+        raise invalid_argument(ATTRIBUTES_HEADER, f"must name any of {', '.join(available)}")
+    headers = {"Last-Modified": validator_headers(obj)["Last-Modified"], **version_header(obj)}
+    return xml_response(
+        "GetObjectAttributesResponse", [(name, available[name]) for name in available if name in requested], headers
+    )
+
+
+def _parts_elements(request: S3Request, obj: Object) -> list[tuple[str, Any]] | None:
+    after, limit = (
+        parse_count(request.headers.get(name) or str(default), name)
+        for name, default in (("x-amz-part-number-marker", 0), ("x-amz-max-parts", MAX_LISTED_PARTS))
+    )
+    if not (sizes := obj.part_sizes):
+        return None
+    listed = list(islice(enumerate(sizes, 1), after, after + min(limit, MAX_LISTED_PARTS)))
+    last = listed[-1][0] if listed else after
+    return [
+        ("PartsCount", len(sizes)), ("PartNumberMarker", after), ("NextPartNumberMarker", last),
+        ("MaxParts", limit), ("IsTruncated", last < len(sizes)),
+        *(("Part", [("PartNumber", number), ("Size", size), *elements(obj.part_checksums(number))])
+          for number, size in listed),
+    ]

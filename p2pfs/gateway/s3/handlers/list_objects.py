@@ -12,14 +12,15 @@ from p2pfs.buckets import rows
 from p2pfs.buckets.rows import UPLOAD, Object, to_objects, upload_id, upload_number
 from p2pfs.buckets.transactions import ALL_VERSIONS
 from p2pfs.gateway.buckets.backend import Listed
-from p2pfs.gateway.s3.auth.authorization import narrow_listing
-from p2pfs.gateway.s3.handlers.multipart import parse_count, upload_fields
+from p2pfs.gateway.s3.authorization import narrow_listing
+from p2pfs.gateway.s3.handlers.multipart import upload_fields
 from p2pfs.gateway.s3.paging import (
     ListRequest,
     Marker,
     encode_token,
     list_entries,
     list_page,
+    parse_count,
     parse_list_buckets,
     parse_list_v1,
     parse_list_v2,
@@ -30,7 +31,7 @@ from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.ledger.rows import RowKey
 from p2pfs.s3_formats.access.acls import OWNER
 from p2pfs.s3_formats.checksums import FULL_OBJECT, stored_algorithm
-from p2pfs.s3_formats.error_codes import S3Error
+from p2pfs.s3_formats.error_codes import invalid_argument
 from p2pfs.s3_formats.xml_documents import RawXml, iso_time, key_encoder, text
 
 _OWNER = f"<Owner>{''.join(f'<{name}>{value}</{name}>' for name, value in OWNER)}</Owner>"
@@ -99,8 +100,7 @@ def _choice(inputs: Mapping[str, str], name: str, *choices: str) -> str:
     """
     value = inputs.get(name, "").lower()
     if value and value not in map(str.lower, choices):
-        raise S3Error("InvalidArgument", f"{name} must be {' or '.join(choices)}",
-                      ArgumentName=name, ArgumentValue=inputs[name])
+        raise invalid_argument(name, f"must be {' or '.join(choices)}", inputs[name])
     return value
 
 

@@ -19,22 +19,23 @@ from werkzeug.http import parse_date
 
 from p2pfs import errors
 from p2pfs.buckets import encryption, rows
+from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.buckets.rows import Object, to_objects, upload_id, upload_number
 from p2pfs.buckets.transactions import rewrite
 from p2pfs.gateway.buckets import sse, sse_c
 from p2pfs.gateway.buckets.backend import KEY_PAGE
+from p2pfs.gateway.buckets.copy_by_reference import share_content
 from p2pfs.gateway.buckets.object_headers import validators
 from p2pfs.gateway.buckets.object_upload import ObjectUpload
 from p2pfs.gateway.buckets.preconditions import WRITE_CONDITIONS, write_check
-from p2pfs.gateway.buckets.shared_content import share_content
 from p2pfs.gateway.buckets.sse_c import CustomerKey, check_key, read_key
-from p2pfs.gateway.s3.auth.authorization import authorize_upload_change
+from p2pfs.gateway.s3.authorization import authorize_upload_change
 from p2pfs.gateway.s3.handlers import part_checksums
 from p2pfs.gateway.s3.handlers.copy_object import SOURCE, copy_range, get_checksums, resolve_source, source_headers
 from p2pfs.gateway.s3.handlers.put_object import check_length, new_key, parse_metadata
-from p2pfs.gateway.s3.object_responses import expiration_header, version_header
+from p2pfs.gateway.s3.paging import parse_count
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response, xml_response
+from p2pfs.gateway.s3.response import S3Response, expiration_header, version_header, xml_response
 from p2pfs.ledger.rows import ABSENT, EXISTS, MAX_VALUE_BYTES, RowKey, Txn
 from p2pfs.s3_formats import checks, object_lock_xml
 from p2pfs.s3_formats.access.acls import OWNER
@@ -75,8 +76,8 @@ def create(request: S3Request) -> S3Response:
     checks.check_lockable(request.backend.bucket(request.bucket), requested.lock)
     sums = part_checksums.declared(request.headers)
     key, conditions = new_key(request), _check_conditions(request)
-    last = request.node.ledger.rows(allow_stale=True, last_version=[rows.UPLOAD, request.bucket, request.key])
-    number = rows.next_upload_number(last.get("last_version", 0), secrets.randbelow)
+    last = request.node.ledger.rows(RowQuery(last_version=[rows.UPLOAD, request.bucket, request.key]), allow_stale=True)
+    number = rows.next_upload_number(last.last_version, secrets.randbelow)
     upload = requested.replace(
         key=request.key, at=request.node.ledger.stamp_ms(), id=number, sums=sums, conditions=conditions,
         encryption=sse.upload_metadata(request.node, key),
@@ -171,7 +172,7 @@ def _source_range(headers: Mapping[str, str], length: int) -> range:
         return range(length)
     match = _RANGE.fullmatch(text)
     if match is None or not int(match[1]) <= int(match[2]):
-        raise S3Error("InvalidArgument", f"{name} must be bytes=FIRST-LAST", ArgumentName=name, ArgumentValue=text)
+        raise invalid_argument(name, "must be bytes=FIRST-LAST", text)
     if int(match[2]) >= length:
         raise S3Error("InvalidRange", ActualObjectSize=str(length), RangeRequested=text)
     return range(int(match[1]), int(match[2]) + 1)
@@ -430,10 +431,3 @@ def _part_number(request: S3Request) -> int:
     if not 1 <= number <= MAX_PARTS:
         raise S3Error("InvalidArgument", f"Part numbers must be from 1 to {MAX_PARTS}", ArgumentName="partNumber")
     return number
-
-
-def parse_count(text: str, name: str) -> int:
-    """Parse a non-negative integer parameter. Raises S3Error InvalidArgument."""
-    if not (text.isascii() and text.isdigit() and len(text) <= 10):
-        raise S3Error("InvalidArgument", f"{name} must be a whole number", ArgumentName=name, ArgumentValue=text)
-    return int(text)

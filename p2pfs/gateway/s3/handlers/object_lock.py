@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from p2pfs.buckets import object_lock
 from p2pfs.buckets.rows import BucketInfo, Object
-from p2pfs.gateway.s3.auth.authorization import may_bypass_governance
-from p2pfs.gateway.s3.object_responses import requested_version, update_version
-from p2pfs.gateway.s3.request import S3Request
+from p2pfs.gateway.s3.authorization import may_bypass_governance
+from p2pfs.gateway.s3.request import S3Request, requested_version, update_version
 from p2pfs.gateway.s3.response import S3Response, xml_response
 from p2pfs.s3_formats import checks, object_lock_xml
 from p2pfs.s3_formats.error_codes import S3Error
@@ -27,7 +24,7 @@ def configuration(request: S3Request) -> S3Response:
     checks.check_lock(bucket)
     lock = object_lock_xml.read_configuration(request.document())
 
-    def decide(current: BucketInfo) -> dict[str, Any]:
+    def decide(current: BucketInfo) -> dict[str, object]:
         checks.check_lock(current)
         return {"lock": lock}
 
@@ -51,7 +48,8 @@ def retention(request: S3Request) -> S3Response:
     def update(current: Object) -> Object:
         if not object_lock.may_change_lock(current.lock, requested, now_ms, may_bypass):
             raise checks.lock_denial("The retention of this version can only be extended", now_ms)
-        return current.replace(lock={**_without(current.lock, *object_lock.RETENTION), **requested})
+        others = {name: value for name, value in current.lock.items() if name not in object_lock.RETENTION}
+        return current.replace(lock=others | requested)
 
     update_version(request, update)
     return S3Response(status=200)
@@ -71,7 +69,3 @@ def _lockable_version(request: S3Request) -> Object:
     """Return the requested version. Raises S3Error, for example if the bucket does not have Object Lock enabled."""
     checks.check_lockable(request.backend.bucket(request.bucket), {"hold": True})
     return requested_version(request)
-
-
-def _without(lock: dict[str, Any], *names: str) -> dict[str, Any]:
-    return {name: value for name, value in lock.items() if name not in names}

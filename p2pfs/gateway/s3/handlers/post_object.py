@@ -19,10 +19,9 @@ from p2pfs.gateway.buckets.object_headers import validator_headers
 from p2pfs.gateway.s3 import inputs, signing
 from p2pfs.gateway.s3.form_parser import Form
 from p2pfs.gateway.s3.handlers.put_object import MAX_BYTES, chosen_checksum, new_key, parse_metadata
-from p2pfs.gateway.s3.object_responses import expiration_header, version_header
 from p2pfs.gateway.s3.payload import Payload
 from p2pfs.gateway.s3.request import SESSION_TOKEN, S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, expiration_header, version_header
 from p2pfs.s3_formats.checks import check_key
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.header_text import check_value

@@ -10,11 +10,10 @@ from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets import sse
 from p2pfs.gateway.buckets.preconditions import write_check
 from p2pfs.gateway.buckets.sse_c import CustomerKey
-from p2pfs.gateway.s3.auth import authorization
-from p2pfs.gateway.s3.object_responses import checksum_headers, expiration_header, version_header
+from p2pfs.gateway.s3 import authorization
 from p2pfs.gateway.s3.payload import Payload, stored_encoding
 from p2pfs.gateway.s3.request import S3Request
-from p2pfs.gateway.s3.response import S3Response
+from p2pfs.gateway.s3.response import S3Response, checksum_headers, expiration_header, version_header
 from p2pfs.ledger.rows import RowKey
 from p2pfs.s3_formats import object_lock_xml
 from p2pfs.s3_formats.access import acls

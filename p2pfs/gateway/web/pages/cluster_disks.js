@@ -69,7 +69,7 @@ function actions(disk) {
 }
 
 export const State = ({ state, normal }) => (state === normal ? html`<span class="unseen">${state}</span>`
-  : html`<${Badge} tone=${/^(drain|suspect|full)/.test(state) ? "warn" : "bad"}>${state}<//>`);
+  : html`<${Badge} tone=${state === "away" ? "" : /^(drain|suspect|full)/.test(state) ? "warn" : "bad"}>${state}<//>`);
 
 function Hardware({ disk }) {
   const facts = [

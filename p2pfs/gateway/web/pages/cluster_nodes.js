@@ -68,7 +68,7 @@ function Action({ peer, url, isAlone }) {
     <${Button} kind="small" aria-label="${label}: ${peer.name}" onClick=${() => run(peer)}>${label}<//>`;
   if (peer.self && peer.state === "draining") return button("Cancel drain", cancelDrain);
   if (peer.self) return !isAlone && button("Drain", drain);
-  if (peer.state === "dead") return button("Forget", forget);
+  if (["dead", "away"].includes(peer.state)) return button("Forget", forget);
   // The URL is another node's text.
   return /^https?:\/\//.test(url) && html`<${IconButton} icon="external" label="Open its console" of=${peer.name}
     href="${url.replace(/\/$/, "")}/cluster" target="_blank" rel="noreferrer" />`;

@@ -3,7 +3,7 @@
 import { html, useEffect, useRef } from "./lib.js";
 import { count } from "./text.js";
 
-// In the order of the digits of SHARDS: see p2pfs/health/dashboard_stats.py.
+// In the order of the digits of SHARDS: see p2pfs/repair/audit/audit_counts.py.
 const KINDS = ["unknown", "empty", "whole", "below", "single", "silent", "lost"];
 // In the order of the legend.
 const LABELS = {

@@ -26,7 +26,7 @@ function Totals({ status, peers, usage }) {
     ["Buckets", known(usage?.buckets), "/buckets"],
     ["In buckets", size(usage?.object_bytes), "/buckets"],
     ["Pins", count(status.pins), "/files"],
-    ["Nodes", someOf(up.length, peers.length), "/cluster"],
+    ["Nodes", someOf(up.length, peers.filter((peer) => peer.state !== "away").length), "/cluster"],
     ["Disks", someOf(total - disks.filter(isAway).length, total), "/cluster"],
   ];
   return html`<section class="card" id="totals" aria-label="Totals">

@@ -6,7 +6,7 @@ import { count, size } from "./text.js";
 
 // In minutes. Soon after a start, a whole hour would squeeze the lines into a corner.
 const SPANS = [10, 30, 60];
-// The numbers of a step: see TrafficSample in p2pfs/health/dashboard_stats.py.
+// The numbers of a step: see TrafficSample in p2pfs/health/console_verbs.py.
 const FIELDS = ["stored", "read", "transfers", "blocks", "waitMs", "requests", "refused", "failed"];
 
 // The sums of each minute, the last one ending now; null where no node was running.

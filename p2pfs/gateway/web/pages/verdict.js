@@ -27,8 +27,8 @@ function reservation(status, peers) {
   if (parity && !parity.survives) return `parity ${parity.code} is not possible`;
   if (status.disks?.some((disk) => disk.device_group && disk.state !== "drained")) return "some disks are on one device";
   if (isEmpty(status, peers)) return "";
-  if (!parity && kept < 2 && !stripes?.stripes) return "without redundancy";
-  if (!parity && kept < replicas) return `with only ${kept} of ${replicas} replicas`;
+  if (!parity && kept < 2 && !stripes?.stripes && !status.away) return "without redundancy";
+  if (!parity && kept < replicas && !status.away) return `with only ${kept} of ${replicas} replicas`;
   if (stripes?.survival?.disks < (parity?.survives.disks ?? 1)) return "some data survives fewer losses";
   return inShort(status.digest.issues[0]?.what ?? "");
 }
@@ -68,7 +68,9 @@ function headline(status, peers) {
   }
   const but = reservation(status, peers);
   if (but) return { tone: "degraded", word: "Caution", headline: `Healthy, but ${but}` };
-  const text = isEmpty(status, peers) ? "Healthy, and nothing is stored yet" : "Healthy: all data has its full redundancy";
+  const away = status.away && `Healthy, while ${many(status.away.members.length, "node is", "nodes are")} away`;
+  const text = isEmpty(status, peers) ? "Healthy, and nothing is stored yet"
+    : away ?? "Healthy: all data has its full redundancy";
   return { tone: verdict, headline: text };
 }
 

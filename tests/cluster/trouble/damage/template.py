@@ -17,8 +17,8 @@ from p2pfs.catalog.catalog_dump import write_snapshot
 from p2pfs.disks.datadir import WITH_LEDGER, has_feature
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.health.capacity_trend import SpaceSample
-from p2pfs.health.history import Event
-from p2pfs.health.record_file import CAPACITY, HISTORY
+from p2pfs.health.event_history import Event
+from p2pfs.health.recorders import CAPACITY, HISTORY
 from p2pfs.metadata_copy.disk_copy import JOURNALS, LEDGER, read_manifests
 from tests.cluster.trouble.damage.content import Content
 from tests.cluster.trouble.disks import is_settled

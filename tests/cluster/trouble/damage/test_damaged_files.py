@@ -85,8 +85,8 @@ WITHOUT_CONTENT = ("control.sock", "catalog.accept-loss", "webhook-*.token")
 """A socket, a file whose content is never read, and files that are written from the environment before each use."""
 DURING_A_REBUILD = ("ledger.sqlite.new",)
 """Left only by a crash between two renames; tests/unit/ledger/storage/test_ledger_recovery.py covers damage to it."""
-ONLY_COMPARED = ("restored-kit", "root-key")
-"""Left by `restore` and by `p2pfs-node s3`. Any damage reads as another kit, or as a key that does not exist."""
+ONLY_COMPARED = ("restored-kit", "root-key", "without-ledger")
+"""Only some nodes have them. Any damage reads as another kit, or as a key or member that does not exist."""
 
 
 class Case(NamedTuple):

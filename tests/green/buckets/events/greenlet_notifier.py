@@ -62,7 +62,7 @@ class Leader:
 @pytest.fixture
 def leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Leader]:
     prepare_data_dir(tmp_path)
-    monkeypatch.setattr("p2pfs.buckets.events.webhook_sender.PAGE_S", 600.0)
+    monkeypatch.setattr("p2pfs.buckets.events.notifier.PAGE_S", 600.0)
     with contextlib.closing(Table(tmp_path / "ledger.sqlite")) as table:
         leader = Leader(table)
         monkeypatch.setattr(WebhookClient, "post", leader.posted.append)

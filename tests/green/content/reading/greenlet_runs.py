@@ -15,8 +15,7 @@ import pytest
 from p2pfs import errors, green, metrics
 from p2pfs.cluster.peer_client import MAX_LOST_HEDGES
 from p2pfs.content import hedged_read
-from p2pfs.content.reading import file_download, read_ahead, runs
-from p2pfs.content.reading.file_download import FileDownload
+from p2pfs.content.reading import read_ahead, runs
 from p2pfs.content.reading.read_ahead import ReadAhead
 from p2pfs.content.reading.reader import Reader
 from p2pfs.disks.buffers import BufferPool
@@ -27,6 +26,8 @@ from p2pfs.formats.ipld.import_profile import profile
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.net.pacing.spool import Spool, SpoolLimits
 from p2pfs.protocol.wire import MAX_RUN
+from p2pfs.transfers import file_download
+from p2pfs.transfers.file_download import FileDownload, fetch_into
 from tests.green.content.stripes.ingest_site import LEAF_BYTES, Site, cid_of
 from tests.green.world import MIB
 
@@ -179,7 +180,7 @@ def test_a_file_is_not_fetched_if_a_leaf_claims_more_than_a_block(site: RunSite,
     site.local.put(cid_of(leaf := random.randbytes(2 * MIB)).multihash, memoryview(leaf))
     (path := tmp_path / "out").write_bytes((leaf + b"junk") * exists)
     with open(path, "r+b") as file, pytest.raises(errors.Malformed, match="its parent declares"):
-        site.reader.fetch_into(site.root_of([leaf, leaf], {0: claimed}), file.fileno(), FileDownload())
+        fetch_into(site.reader, site.root_of([leaf, leaf], {0: claimed}), file.fileno(), FileDownload())
 
 
 @pytest.mark.parametrize("trouble", ["lies", "is down", "has nothing"])
@@ -248,7 +249,7 @@ def test_memory_that_a_stalled_disk_may_write_to_is_never_used_again(site: RunSi
 def test_a_file_keeps_its_right_leaves_and_gets_the_others(site: RunSite, root: CID, tmp_path: Path) -> None:
     (path := tmp_path / "out").write_bytes(CONTENT[:LEAF_BYTES] + b"x" * LEAF_BYTES + CONTENT[2 * LEAF_BYTES : -9])
     with open(path, "r+b") as file:
-        site.reader.fetch_into(root, file.fileno(), transfer := FileDownload())
+        fetch_into(site.reader, root, file.fileno(), transfer := FileDownload())
     assert (path.read_bytes(), transfer.kept_bytes, transfer.bytes) == (CONTENT, 6 * LEAF_BYTES, len(CONTENT))
 
 
@@ -263,7 +264,7 @@ def test_local_leaves_reach_the_file_while_the_members_hang(site: RunSite, tmp_p
     for peer in site.peers.values():
         peer.hangs = True
     with open(tmp_path / "out", "w+b") as file, closing(green.Group("get")) as group:
-        group.spawn("get", site.reader.fetch_into, root, file.fileno(), FileDownload())
+        group.spawn("get", fetch_into, site.reader, root, file.fileno(), FileDownload())
         assert green.run_once("wait", lambda: is_written.wait(10))
         assert len(group) == 1
 
@@ -280,7 +281,7 @@ def test_a_leaf_that_was_missed_reaches_the_file_while_another_hangs(site: RunSi
     site.local.store.delete(cid_of(LEAVES[0]).multihash)
     site.fetcher.block = block
     with open(tmp_path / "out", "w+b") as file, closing(green.Group("get")) as group, green.deadline(10, "the rest"):
-        group.spawn("get", site.reader.fetch_into, root, file.fileno(), transfer)
+        group.spawn("get", fetch_into, site.reader, root, file.fileno(), transfer)
         while transfer.bytes < len(CONTENT) - LEAF_BYTES:
             green.sleep(0.01)  # a hub that never blocks can keep the GIL from the threads that write
     assert site.missed
@@ -294,7 +295,7 @@ def test_a_local_file_that_was_not_read_is_not_reflinked(site: RunSite, tmp_path
     root = site.with_parity()
     monkeypatch.setattr(site.local.store, "reflink_into", reflink_into)
     with open(tmp_path / "out", "w+b") as file:
-        site.reader.fetch_into(root, file.fileno(), FileDownload())
+        fetch_into(site.reader, root, file.fileno(), FileDownload())
     assert (tmp_path / "out").read_bytes() == CONTENT
 
 
@@ -303,6 +304,13 @@ def test_a_local_file_that_was_not_read_is_not_reflinked(site: RunSite, tmp_path
 ])
 def test_a_read_starts_with_a_run_if_it_is_short_and_the_spool_has_room(length, free_bytes, first) -> None:
     ahead = ReadAhead(BufferPool("test", 16 * MIB), Spool(SpoolLimits(free_bytes), print), length)
+    ahead.start()
+    assert ahead.next_run == first
+
+
+@pytest.mark.parametrize(("free_bytes", "first"), [(MAX_RUN, 8), (MAX_RUN - 1, 1)])
+def test_with_disks_any_read_starts_with_a_run_if_the_spool_has_room(free_bytes, first) -> None:
+    ahead = ReadAhead(BufferPool("test", 16 * MIB), Spool(SpoolLimits(free_bytes), print), has_disks=True)
     ahead.start()
     assert ahead.next_run == first
 

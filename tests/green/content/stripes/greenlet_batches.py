@@ -15,19 +15,21 @@ import pytest
 
 from p2pfs import errors, green
 from p2pfs.content import leaf_ingest
-from p2pfs.content.intake import BytesSource
-from p2pfs.content.leaf_ingest import FileIngest, add_stream
+from p2pfs.content.block_server import BlockServer
+from p2pfs.content.leaf_ingest import FileIngest
 from p2pfs.content.stripes import block_exchange, codec, coded_ingest
 from p2pfs.content.stripes.coded_ingest import CodedIngest
 from p2pfs.disks.buffers import BufferPool
-from p2pfs.formats.ipld.chunker import Chunker
+from p2pfs.disks.set.stripe_disks import Placed
 from p2pfs.formats.ipld.cid import CID, RAW
-from p2pfs.formats.ipld.import_profile import profile
-from p2pfs.formats.ipld.sha256 import sha256
+from p2pfs.formats.ipld.import_profile import Chunker, profile
+from p2pfs.formats.ipld.multibuffer_hashes import sha256
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.net.pacing.spool import SpoolLimits
-from p2pfs.node.handlers.peers.blocks import stow
-from p2pfs.protocol import stripe_messages
+from p2pfs.protocol.block_verbs import Listed, Listing
+from p2pfs.transfers import file_sources
+from p2pfs.transfers.file_sources import add_stream
+from p2pfs.transfers.intake import BytesSource
 from tests.green.content.stripes.ingest_site import LEAF_BYTES, Site, cid_of
 from tests.green.trickle import Trickle
 from tests.green.world import MIB
@@ -77,7 +79,8 @@ class BatchSite(Site):
 
     def close(self) -> None:
         super().close()
-        assert not self.replicator.uploads.waiting_runs and not self.replicator.uploads.md5_queues
+        shared = self.replicator.concurrent_uploads
+        assert not shared.waiting_runs and not shared.md5_queues
 
 
 def new_leaves(count: int, seed: int = 0) -> list[bytes]:
@@ -86,7 +89,7 @@ def new_leaves(count: int, seed: int = 0) -> list[bytes]:
 
 @pytest.fixture(autouse=True)
 def small_and_patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(leaf_ingest, "MAX_BLOCK", 2 * LEAF_BYTES)  # a buffer holds two leaves, as it does by default
+    monkeypatch.setattr(file_sources, "MAX_BLOCK", 2 * LEAF_BYTES)  # a buffer holds two leaves, as it does by default
     monkeypatch.setattr(block_exchange, "PATIENCE_S", 60.0)
     monkeypatch.setattr(leaf_ingest, "MAX_BATCH_WAIT_S", 600.0)  # so a batch that waits for it fails the test
 
@@ -235,41 +238,30 @@ def test_an_upload_that_is_cancelled_returns_its_buffers(three: BatchSite, count
     assert three.buffers.in_use == 0
 
 
-def test_stow_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> None:
+def test_a_run_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> None:
     first, second, third = new_leaves(3)
-    body, replies = first + bytes(LEAF_BYTES) + third, []
-    listed = stripe_messages.format_blocks((cid_of(it), LEAF_BYTES) for it in (first, second, third))
-    services = SimpleNamespace(local=three.local, serve_buffers=three.buffers, stripes=three.stripes)
-    source = BytesSource(body)
+    source = BytesSource(first + bytes(LEAF_BYTES) + third)
+    run = Listing(Listed(cid_of(it), LEAF_BYTES, []) for it in (first, second, third))
     session = SimpleNamespace(
-        quota_key=None, body_into=lambda *views: [*map(source.read_arrived, views)], reply=replies.append
+        quota_key=None, body_into=lambda *views: [*map(source.read_arrived, views)], unread_bytes=3 * LEAF_BYTES
     )
-    stow(services, session, SimpleNamespace(args=[listed, "-/-/-"], length=len(body)))
-    assert [type(it) for it in stripe_messages.parse_stowed(replies[0], 3)] == [tuple, errors.Corrupt, tuple]
+    outcomes = BlockServer(three.local, three.stripes, three.buffers).store(session, run)
+    assert [type(it) for it in outcomes] == [Placed, errors.Corrupt, Placed]
     assert [three.local.store.has(cid_of(it).multihash) for it in (first, second, third)] == [True, False, True]
 
 
-def test_stow_reports_the_blocks_that_it_stored_before_it_ran_out_of_buffers(three: BatchSite, monkeypatch) -> None:
-    blocks, replies, skipped = [bytes([it]) * MIB for it in range(4)], [], []
-    listed, source = stripe_messages.format_blocks((cid_of(it), MIB) for it in blocks), BytesSource(b"".join(blocks))
+def test_a_run_reports_the_blocks_that_it_stored_before_it_ran_out_of_buffers(three: BatchSite, monkeypatch) -> None:
+    blocks, skipped = [bytes([it]) * MIB for it in range(4)], []
+    run, source = Listing(Listed(cid_of(it), MIB, []) for it in blocks), BytesSource(b"".join(blocks))
     pool = BufferPool("serve", 4 * MIB)
     monkeypatch.setattr(pool, "_take", mock.Mock(side_effect=[pool._take(True), *[errors.Busy("none")] * 2]))
     session = SimpleNamespace(
-        quota_key="peer", body_into=lambda *views: [*map(source.read_arrived, views)], reply=replies.append,
+        quota_key="peer", body_into=lambda *views: [*map(source.read_arrived, views)], unread_bytes=4 * MIB,
         skip_body=lambda: skipped.append(True),
     )
-    services = SimpleNamespace(local=three.local, serve_buffers=pool, stripes=three.stripes)
-    stow(services, session, SimpleNamespace(args=[listed, "-/-/-/-"], length=4 * MIB))
-    assert [type(it) for it in stripe_messages.parse_stowed(replies[0], 4)] == [tuple, tuple, errors.Busy, errors.Busy]
+    outcomes = BlockServer(three.local, three.stripes, pool).store(session, run)
+    assert [type(it) for it in outcomes] == [Placed, Placed, errors.Busy, errors.Busy]
     assert (skipped, pool.in_use) == ([True], 0)
-
-
-@pytest.mark.parametrize("text", [
-    "", "-", "X", "X:", "X:2", "X:1,", "X:-1", "X:1:1", "bafkqaaa:1", "no:1", "X:0," * 16 + "X:1",
-])
-def test_malformed_lists_of_blocks(text: str) -> None:
-    with pytest.raises(errors.ProtocolError):
-        stripe_messages.parse_blocks(text.replace("X", str(cid_of(b"x"))), 1)
 
 
 @pytest.mark.parametrize("leaves", [0.5, 1, 1.5, 2, 3.5, 7])

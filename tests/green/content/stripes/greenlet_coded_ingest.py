@@ -13,8 +13,8 @@ import pytest
 from p2pfs import errors, green, metrics
 from p2pfs.catalog.pins import Pin
 from p2pfs.content.stripes import block_exchange, reader
-from p2pfs.content.stripes.converting_ingest import ConvertingIngest
 from p2pfs.content.stripes.rules.placement import Topology
+from p2pfs.conversion.converting_ingest import ConvertingIngest
 from p2pfs.disks.blocks.direct_io import new_buffer
 from p2pfs.disks.datadir import WITH_PARITY, has_feature
 from p2pfs.disks.index.live_block import LiveBlock

@@ -30,7 +30,7 @@ def site(tmp_path):
     with contextlib.closing(StripeIndex(tmp_path / "stripes.sqlite")) as index:
         here = SimpleNamespace(index=index, has_parity=True, local=SimpleNamespace(run=lambda call, *args: call(*args)))
         here.has_cuts, here.recent_cuts, here.proven_cuts = False, RecentCuts(), RecentCuts()
-        loader = MapLoader(here, SimpleNamespace(branch=branch))
+        loader = MapLoader(here, SimpleNamespace(branch=branch), lambda root: [])
         site = SimpleNamespace(index=index, loader=loader, is_readable=False, while_fetching=lambda: None)
         yield site
 

@@ -16,6 +16,7 @@ from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.repair.audit.audit import Audit
 from p2pfs.repair.audit.audit_schedule import AuditWork
 from p2pfs.repair.gc_roots import GcRoots
+from p2pfs.repair.mark.live_set import RebalancerWork
 from tests.green.world import EmptyLedger, ScriptedCluster, fake_clock
 
 GRACE_S = 3600.0
@@ -69,10 +70,12 @@ class Site:
         world, roots = self.world, GcRoots(replicated, ledger, lambda: None, lambda: 1)
         roots.files = lambda: "the same"
         stripes = world.stripe_store(self.config.node.data_dir)
-        audit = Audit(stripes, world.replicator, anti_entropy, roots, lambda: self.config)
+        rebalancer: Any = SimpleNamespace(remaining_work=RebalancerWork, resume=lambda *_: None, notice_changes=bool)
+        audit = Audit(stripes, world.replicator, anti_entropy, roots, lambda: self.config, lambda: rebalancer)
+        world.cluster.on_change, world.local._on_corrupt = audit.members_changed, audit.resync.heal
         for worker in audit.parts:
             worker.start = lambda: None
-        audit._group.loop = lambda *_: None
+        audit._group.loop = lambda *_, **__: None
         audit.remover._horizon = SimpleNamespace(cutoff_ns=2**62, covers_walk=True)  # no write is running
         audit.start()
         return audit

@@ -49,7 +49,8 @@ class FinderHarness:
         monkeypatch.setattr(lost_pins, "PAUSE_FACTOR", 0)
         self.catalog = GatedCatalog()
         self.finder = LostPinFinder(
-            LocalStore(MemoryStore(), 1), cast(Any, None), gc_roots_of(self.catalog), BufferPool("test", 2 * MAX_BLOCK)
+            LocalStore(MemoryStore(), 1, lambda block: None), cast(Any, None), gc_roots_of(self.catalog),
+            BufferPool("test", 2 * MAX_BLOCK),
         )
         self.finder.start()
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import math
+import operator
 import time
 from types import SimpleNamespace
 
@@ -9,7 +10,7 @@ import pytest
 
 from p2pfs.config import Config
 from p2pfs.disks.index.dirty_blocks import DirtyBlocks
-from p2pfs.repair.audit.backlog import Backlog
+from p2pfs.repair.audit.pending_changes import Backlog
 from p2pfs.repair.disks.disk_manager import DiskManager
 from p2pfs.repair.remover import Kept
 from p2pfs.repair.repair_pace import RepairPace
@@ -17,7 +18,7 @@ from tests.unit.disks.set.machine import NOW_NS, Machine
 
 
 @pytest.fixture
-def site(tmp_path):
+def site(tmp_path, monkeypatch):
     def remove(proposals):
         assert not machine.remove(proposals)
         return Kept({}, {})
@@ -36,14 +37,14 @@ def site(tmp_path):
         )
         loader = SimpleNamespace(changed_replicas=DirtyBlocks(), has_seen_parity=False, seen_replicas=set())
         site.manager = DiskManager(
-            SimpleNamespace(run=lambda call, *args: call(*args), store=machine.store), machine.disks, None, Config,
-            audit, SimpleNamespace(loader=loader),
+            SimpleNamespace(run=operator.call, run_check=operator.call, store=machine.store), machine.disks, None,
+            Config, audit, SimpleNamespace(loader=loader), lambda: None,
         )
-        site.manager._needs = SimpleNamespace(
+        site.manager.needs = SimpleNamespace(
             members=1, copies=machine.disks.copies, exceptions=machine.exceptions, replicated=machine.replicated,
             refresh=bool,
         )
-        site.manager.reports = SimpleNamespace(copies_by_rank=lambda replicas: {(): replicas})
+        monkeypatch.setattr("p2pfs.repair.disks.disk_manager.copies_by_rank", lambda _, replicas: {(): replicas})
         yield site
 
 

@@ -10,14 +10,16 @@ from typing import Any, cast
 import pytest
 
 from p2pfs import errors
-from p2pfs.disks.disk_report import NO_WRITABLE_DISK
+from p2pfs.disks.fill_level import NO_WRITABLE_DISK
+from p2pfs.disks.set.disk_sleep import DiskSleep
 from p2pfs.repair.disks import disk_monitor
 from p2pfs.repair.disks.disk_monitor import RECOUNT_RETRY_S, BlockCounter, DiskMonitor
 from tests.contract.memory_store import MemoryStore
 from tests.green.world import ScriptedCluster
 
 CONFIG = SimpleNamespace(
-    node=SimpleNamespace(data_dir="/srv/disk", capacity=2.0), repair=SimpleNamespace(out_after=600.0)
+    node=SimpleNamespace(data_dir="/srv/disk", capacity=2.0, capacity_from="disks"),
+    repair=SimpleNamespace(out_after=600.0),
 )
 
 
@@ -46,7 +48,8 @@ class MonitorHarness:
         self.disk = self.world.local.store = FaultyDisk()
         self.replacements: list[errors.P2pfsError] = []
         self.monitor = DiskMonitor(
-            self.world.local, self.membership, lambda: cast(Any, CONFIG), self.replacements.append
+            self.world.local, self.world.cluster, lambda: cast(Any, CONFIG), self.replacements.append,
+            cast(Any, SimpleNamespace(is_used=False)),
         )
 
 
@@ -85,8 +88,8 @@ def test_a_disk_that_hangs_fails_until_it_answers(site: MonitorHarness, monkeypa
 
 def test_an_empty_mount_point_is_not_counted(site: MonitorHarness) -> None:
     counts: list[None] = []
-    local = SimpleNamespace(recount=lambda: counts.append(None))
-    counter = BlockCounter(cast(Any, local), site.world.cluster, cast(Any, None))
+    local = SimpleNamespace(recount=lambda: counts.append(None), changes=None)
+    counter = BlockCounter(cast(Any, local), site.world.cluster, cast(Any, None), DiskSleep())
     site.membership.report_disk(0, 0, "it is not mounted any more")
     assert counter._recount() == RECOUNT_RETRY_S
     site.membership.report_disk(0, 0)

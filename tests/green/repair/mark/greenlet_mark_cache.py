@@ -116,7 +116,7 @@ def test_any_history_with_shared_contents(buckets: LedgerHarness, seed: int) -> 
 
 
 @pytest.mark.parametrize("what", ["replicas", "generation"])
-def test_changed_basis_invalidates_cache(buckets: LedgerHarness, what: str) -> None:
+def test_changed_sources_invalidate_cache(buckets: LedgerHarness, what: str) -> None:
     buckets.walk()
     setattr(buckets, what, 3)
     assert buckets.walk() == 40

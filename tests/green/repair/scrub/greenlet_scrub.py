@@ -14,14 +14,13 @@ import pytest
 from p2pfs import errors, green
 from p2pfs.config.options import Config, RepairSection, StorageSection
 from p2pfs.disks import datadir
-from p2pfs.disks.blocks import scrub_state
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.datadir import prepare_data_dir
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.disks.set.disk_set import DiskSet
 from p2pfs.disks.set.multi_store import MultiDiskStore
 from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash
-from p2pfs.repair.scrub import scrub
+from p2pfs.repair.scrub import scrub, scrub_schedule
 from p2pfs.repair.scrub.scrub import Scrub
 from tests.unit.disks.set.machine import without_packs
 
@@ -34,7 +33,7 @@ NAMES = [multihash(SHA2_256, data) for data in BLOCKS]
 def local(tmp_path: Path) -> Iterator[LocalStore]:
     without_packs(tmp_path)  # these tests damage files
     prepare_data_dir(tmp_path)
-    local = LocalStore(MultiDiskStore(DiskSet(str(tmp_path), DiskStore(tmp_path), "me")), 2)
+    local = LocalStore(MultiDiskStore(DiskSet(str(tmp_path), DiskStore(tmp_path), "me")), 2, lambda block: None)
     for name, data in zip(NAMES, BLOCKS, strict=True):
         local.put(name, memoryview(data))
     yield local
@@ -89,21 +88,22 @@ def fail_with(number: int, when: Callable[[str], bool]) -> Callable[[str], objec
     return fail
 
 
-def test_run_verifies_all_blocks(world: ScrubHarness) -> None:
+def test_run_verifies_all_blocks(world: ScrubHarness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2pfs.repair.scrub.scrub.HEAL_TIMEOUT_S", 0.0)  # nobody heals
     world.make_old()
     scrub = world.new()
     assert (scrub.oldest_s() or 0) > 9 * DAY_S
     scrub.start()
     run = scrub.run_now()
     assert scrub.run_now() is run, "a second one joins"
-    assert scrub.state()["is_running"]
-    assert run.result()["is_done"] is False
+    assert scrub.state().is_running
+    assert run.result().is_done is False
     assert run.finished.wait(30)
     result = run.result()
-    assert (result["blocks"], result["bytes"], result["bad_blocks"]) == (40, sum(map(len, BLOCKS)), 0)
-    assert result["is_done"] and run.progress()["done"] == 4096
+    assert (result.blocks, result.bytes, result.bad_blocks) == (40, sum(map(len, BLOCKS)), 0)
+    assert result.is_done and run.progress().done == 4096
     assert (scrub.oldest_s() or 0) < DAY_S
-    assert not scrub.state()["is_running"]
+    assert not scrub.state().is_running
     assert (world.new().oldest_s() or 0) < DAY_S, "it was saved before the run was over"
 
 
@@ -116,7 +116,7 @@ def test_replaced_blocks_count_as_healed(world: ScrubHarness) -> None:
         if block != bad[2]:
             world.local.store.put(block, memoryview(BLOCKS[NAMES.index(block)]))
 
-    world.local.on_corrupt = heal
+    world.local._on_corrupt = heal
     for block in bad:
         world.damage(block)
     world.scrub.start()
@@ -158,7 +158,6 @@ def test_unmovable_corrupt_replica_fails_run(
 
     world.make_old()
     scrub = world.new()
-    world.local.on_corrupt = lambda block: None
     world.damage(NAMES[0])
     scrub.start()
     with monkeypatch.context() as patch:
@@ -185,7 +184,7 @@ def test_stop_ends_run_and_saves_progress(world: ScrubHarness) -> None:
     assert run.finished.is_set()
     with pytest.raises(errors.Interrupted):
         run.result()
-    verified_at = scrub_state.load(world.folder).verified_at
+    verified_at = scrub_schedule.load(world.folder).verified_at
     verified = [timestamp for timestamp in verified_at if timestamp > min(verified_at) + DAY_S]
     assert 0 < len(verified) < 4096
     assert verified_at[run.done - 1] in verified
@@ -202,8 +201,8 @@ def test_in_the_background_everything_is_verified_within_the_period(world: Scrub
     while (scrub.oldest_s() or 0) >= 60 and time.monotonic() < end:
         assert not scrub._group.join(0.05), "the worker lives"
     result = scrub.state()
-    assert (result["oldest_s"] or 0) < 60
-    assert result["blocks"] >= 39 and result["bad_blocks"] == 1
+    assert (result.oldest_s or 0) < 60
+    assert result.blocks >= 39 and result.bad_blocks == 1
 
 
 def test_a_run_takes_over_from_the_background_at_once(world: ScrubHarness, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -217,15 +216,15 @@ def test_a_run_takes_over_from_the_background_at_once(world: ScrubHarness, monke
     scrub.start()
     in_background = 0
     with green.deadline(30, "the first ones are over"):
-        while not in_background or in_background < scrub.state()["blocks"]:
-            in_background = scrub.state()["blocks"]
+        while not in_background or in_background < scrub.state().blocks:
+            in_background = scrub.state().blocks
             assert not scrub._group.join(0.3)
     assert 0 < in_background < len(NAMES)
     world.set_rate(2**30)
     run = scrub.run_now()
     assert run.finished.wait(30)
     assert run.blocks == len(NAMES)
-    assert scrub.state()["blocks"] - run.blocks <= in_background + 1
+    assert scrub.state().blocks - run.blocks <= in_background + 1
 
 
 def test_full_disk_keeps_progress_in_memory_and_logs_once(
@@ -241,9 +240,9 @@ def test_full_disk_keeps_progress_in_memory_and_logs_once(
         patch.setattr(datadir, "write_all", full)
         for _ in range(2):
             run = scrub.run_now()
-            assert run.finished.wait(30) and run.result()["is_done"]
+            assert run.finished.wait(30) and run.result().is_done
         assert (scrub.oldest_s() or 0) < DAY_S
-        assert not (world.folder / scrub_state.FILE).exists()
+        assert not (world.folder / scrub_schedule.FILE).exists()
     assert caplog.text.count("cannot save the scrub progress") == 1
     scrub.stop()
     assert (world.new().oldest_s() or 0) < DAY_S, "at the stop there was room"

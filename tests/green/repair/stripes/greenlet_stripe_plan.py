@@ -6,7 +6,7 @@ from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.formats.placement import Candidate, Placement
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.formats.stripes.stripe import Stripe
-from p2pfs.repair.stripes.stripe_repair import plan_repair
+from p2pfs.repair.stripes.stripe_repair import Absences, plan_repair
 
 IDS = [f"{number:032x}" for number in range(8)]
 STRIPES = [
@@ -27,13 +27,13 @@ def locations_without(stripe, absent):
 def test_dead_members_cause_no_repair_until_one_is_out():
     dead = set(IDS[:2])
     for stripe in STRIPES:
-        assert not plan_repair(topology(dead), stripe, locations_without(stripe, dead), dead, set()).transfers
+        assert not plan_repair(topology(dead), stripe, locations_without(stripe, dead), Absences(dead), set()).transfers
 
 
 def test_nothing_is_read_for_a_member_that_did_not_respond():
     silent = {IDS[0]}
     for stripe in STRIPES:
-        assert not plan_repair(topology(), stripe, locations_without(stripe, silent), set(), silent).transfers
+        assert not plan_repair(topology(), stripe, locations_without(stripe, silent), Absences(), silent).transfers
 
 
 def test_two_members_that_go_out_in_turn_cost_one_decoding_and_no_second_move():
@@ -41,7 +41,7 @@ def test_two_members_that_go_out_in_turn_cost_one_decoding_and_no_second_move():
     for stripe in STRIPES:
         locations, decodings, moved = locations_without(stripe, dead), 0, []
         for out in (IDS[:1], IDS[:1], IDS[:2]):
-            plan = plan_repair(topology(dead, out), stripe, locations, dead, set())
+            plan = plan_repair(topology(dead, out), stripe, locations, Absences(dead), set())
             decodings += not all(locations[position] for position in plan.transfers)
             moved += plan.transfers
             for position in plan.transfers:

@@ -16,7 +16,7 @@ from p2pfs.buckets.events.event_rules import MAX_TARGETS, Rule
 from p2pfs.buckets.rows import bucket_of
 from p2pfs.disks.datadir import prepare_data_dir
 from p2pfs.ledger.rows import Origin, RowKey, Txn
-from p2pfs.ledger.storage.reserve import RESERVE_BYTES
+from p2pfs.ledger.storage.reserved_space import RESERVE_BYTES
 from p2pfs.repair.gc_roots import rows_as_pins
 from tests.unit.buckets.events.outbox_table import ALL, BUCKET, Table, delete, put, settings
 

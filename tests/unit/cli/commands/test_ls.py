@@ -8,8 +8,9 @@ from hypothesis import strategies as st
 from rich.cells import cell_len
 
 from p2pfs.cli.commands.ls import SAMPLE_ROWS, fit_width, table
-from p2pfs.client.answers import Entry, Listed
+from p2pfs.client.answers import Listed
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.pins.verbs import Entry
 
 ROOT = CID.parse("bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku")
 

@@ -16,10 +16,11 @@ from p2pfs.cli.commands.maintenance import audit_steps
 from p2pfs.cli.commands.pins import _removal_summary
 from p2pfs.cli.output import Output, ProgressStep
 from p2pfs.client import Client
-from p2pfs.client.answers import Listed, Removed
-from p2pfs.client.reports import AuditStep
+from p2pfs.client.answers import Listed
 from p2pfs.formats.ipld import cid as core_cid
+from p2pfs.pins.verbs import Removed
 from p2pfs.protocol import wire
+from p2pfs.repair.verbs import AuditStep
 from tests.unit.cli.runner import Runner, on_terminal
 from tests.unit.client import fake_maintenance
 from tests.unit.client.fake_node import FakeConnection, FakeNode, fake_cid
@@ -156,10 +157,10 @@ def test_problems_set_exit_code_and_go_to_stderr(
 def test_drain_prints_its_state(node: FakeNode, cli: Any) -> None:
     node.responses["DRAIN"] |= {"is_drained": False, "left_blocks": 2, "left_bytes": 2 * MIB}
     assert cli("drain")[1].startswith("draining: 2 blocks (2.00 MiB) left; ")
-    assert node.options == {"wait": False, "cancel": False}
+    assert node.options == {}
     node.responses["DRAIN"] |= {"is_draining": False}
     assert cli("drain", "--cancel")[1] == "not draining: this node keeps its shards\n"
-    assert node.options == {"wait": False, "cancel": True}
+    assert node.options == {"cancel": True}
 
 
 @pytest.mark.parametrize("cls", [errors.TooFewNodes, errors.Refused, errors.NotFound])
@@ -315,8 +316,8 @@ def test_progress_on_a_terminal_only(run: Runner, node: FakeNode) -> None:
 
 
 @pytest.mark.parametrize(("words", "options"), [
-    ("", {"lasts_s": 3600.0, "once": False}), ("--once", {"lasts_s": 3600.0, "once": True}),
-    ("--expires=10m", {"lasts_s": 600.0, "once": False}), ("--expires 2d --once", {"lasts_s": 172800.0, "once": True}),
+    ("", {}), ("--once", {"once": True}),
+    ("--expires=10m", {"lasts_s": 600.0}), ("--expires 2d --once", {"lasts_s": 172800.0, "once": True}),
 ])
 def test_invite_options(node: FakeNode, cli: Any, words: str, options: dict[str, Any]) -> None:
     assert cli("invite", *words.split())[0] == 0

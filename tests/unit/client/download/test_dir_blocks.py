@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from typing import Any, cast
 
 import pytest
 
-from p2pfs.client.download.dir_blocks import BATCH_SIZE, MAX_PREFETCHED, DirectoryBlocks
-from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.download import dir_blocks
+from p2pfs.client.download.dir_blocks import BATCH_SIZE, DirectoryBlocks
+from p2pfs.client.rpc.calls import Calls, Ended
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.ipld import dagpb
 from p2pfs.formats.ipld.cid import CID, DAG_PB
@@ -15,28 +17,40 @@ from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash
 from p2pfs.protocol import block_batch
 
 COUNT = 3 * BATCH_SIZE
+DIRECTORY, FILE = b"\x08\x01", b"\x08\x02"
+BLOCKS: dict[Multihash, bytes] = {}
 
 
 def block_cid(block: bytes) -> CID:
     return CID(DAG_PB, multihash(SHA2_256, block))
 
 
+def parent(children: list[bytes], kind: bytes = DIRECTORY) -> bytes:
+    block = dagpb.encode([(block_cid(it).encode(), b"%03d" % number, 1) for number, it in enumerate(children)], kind)
+    BLOCKS.update((block_cid(it).multihash, it) for it in (block, *children))
+    return block
+
+
 LEAVES = [b"leaf %d" % number for number in range(COUNT)]
-ROOT = dagpb.encode([(block_cid(leaf).encode(), b"%03d" % number, 1) for number, leaf in enumerate(LEAVES)], b"")
-BLOCKS: dict[Multihash, bytes] = {block_cid(block).multihash: block for block in (ROOT, *LEAVES)}
+ROOT = parent(LEAVES)
 
 
 class BlockServer:
-    """Serves BLOCK and READS like a real node, and records the requests."""
+    """Serves BLOCK and READS like a real node, and records the requests of each round trip."""
 
-    def __init__(self, omitted: set[bytes], corrupt: set[bytes]) -> None:
-        self.omitted, self.corrupt = omitted, corrupt
-        self.requests: list[str] = []
+    def __init__(self, omitted: Iterable[bytes] = (), corrupt: Iterable[bytes] = ()) -> None:
+        self.omitted, self.corrupt = set(omitted), set(corrupt)
+        self.round_trips: list[list[str]] = []
 
-    def request(self, deadline: Deadline, verb: str, *cids: CID, body: bytes = b"") -> bytes:
-        self.requests.append(verb)
-        if verb == "BLOCK":
-            return BLOCKS[cids[0].multihash]
+    def call(self, deadline: Deadline, verb: Any, body: Any) -> bytes:
+        return next(self.pipeline(deadline, verb, [body])).result
+
+    def pipeline(self, deadline: Deadline, verb: Any, bodies: Iterable[Any]) -> Iterator[Ended[bytes]]:
+        if bodies := list(bodies):
+            self.round_trips.append([verb.name] * len(bodies))
+        return (Ended(BLOCKS[it.cid.multihash] if verb.name == "BLOCK" else self._batch(it)) for it in bodies)
+
+    def _batch(self, body: bytes) -> bytes:
         blocks = [
             (cid, BLOCKS[cid.multihash]) for cid in block_batch.unpack_cids(body, block_batch.MAX_BLOCKS_PER_BATCH)
         ]
@@ -45,37 +59,38 @@ class BlockServer:
         )
 
 
-def read(node: Any, known: set[Multihash]) -> list[bytes]:
-    load = DirectoryBlocks(cast(Calls, node), Deadline(None))
-    return [load(block_cid(block), known) for block in (ROOT, *LEAVES) if block_cid(block).multihash not in known]
+def read(node: Any, blocks: list[bytes], cached: Iterable[bytes] = (), local: Iterable[bytes] = ()) -> DirectoryBlocks:
+    load = DirectoryBlocks(cast(Calls, node), Deadline(None), set(map(block_cid, local)).__contains__)
+    names = {block_cid(it).multihash for it in cached}
+    assert [load(block_cid(block), names) for block in blocks] == blocks
+    return load
 
 
-def test_children_are_fetched_in_batches() -> None:
-    node = BlockServer(set(), set())
-    assert read(node, set()) == [ROOT, *LEAVES]
-    assert node.requests == ["BLOCK", *["READS"] * 3]
+def test_each_level_takes_one_round_trip() -> None:
+    folders = [parent([leaf]) for leaf in LEAVES]
+    read(node := BlockServer(), [parent(folders), *(it for pair in zip(folders, LEAVES, strict=True) for it in pair)])
+    assert node.round_trips == [["BLOCK"], ["READS"] * 3, ["READS"] * 3]
 
 
 def test_known_blocks_are_not_fetched() -> None:
-    node = BlockServer(set(LEAVES[1:]), set())  # These blocks must not be requested.
-    assert read(node, {block_cid(leaf).multihash for leaf in LEAVES[1:]}) == [ROOT, LEAVES[0]]
-    assert node.requests == ["BLOCK", "BLOCK"]
+    node = BlockServer(omitted=LEAVES[1:])  # These blocks must not be requested.
+    read(node, [ROOT, LEAVES[0]], cached=LEAVES[1:100], local=LEAVES[100:])
+    assert node.round_trips == [["BLOCK"], ["READS"]]
 
 
-@pytest.mark.parametrize("node", [
-    BlockServer({LEAVES[0], LEAVES[5]}, set()), BlockServer(set(), {LEAVES[0], LEAVES[5]}),
-], ids=["left out", "wrong"])
-def test_blocks_missing_from_batch_are_fetched_singly(node: BlockServer) -> None:
-    assert read(node, set()) == [ROOT, *LEAVES]
-    assert node.requests.count("BLOCK") == 1 + 2
+def test_the_content_of_a_file_is_not_fetched() -> None:
+    read(node := BlockServer(), [parent(LEAVES, FILE)])
+    assert node.round_trips == [["BLOCK"]]
+
+
+@pytest.mark.parametrize("fault", ["omitted", "corrupt"])
+def test_blocks_missing_from_batch_are_fetched_singly(fault: str) -> None:
+    read(node := BlockServer(**{fault: [LEAVES[0], LEAVES[5]]}), [ROOT, *LEAVES])
+    assert node.round_trips == [["BLOCK"], ["READS"] * 3, ["BLOCK"] * 2]
 
 
 def test_prefetch_buffer_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    load = DirectoryBlocks(cast(Calls, BlockServer(set(), set())), Deadline(None))
-    for number in range(2 * MAX_PREFETCHED // BATCH_SIZE):
-        leaves = [b"%d of %d" % (leaf, number) for leaf in range(BATCH_SIZE)]
-        root = dagpb.encode([(block_cid(leaf).encode(), b"%03d" % at, 1) for at, leaf in enumerate(leaves)], b"")
-        for block in (root, *leaves):
-            monkeypatch.setitem(BLOCKS, block_cid(block).multihash, block)
-        assert [load(block_cid(block), set()) for block in (root, leaves[0])] == [root, leaves[0]]
-    assert len(load._prefetched) <= MAX_PREFETCHED
+    monkeypatch.setattr(dir_blocks, "PREFETCH_BYTES", 10_000)
+    roots = [parent([b"%1000d" % (100 * number + leaf) for leaf in range(100)]) for number in range(5)]
+    assert 0 < sum(map(len, read(BlockServer(), roots[:1])._prefetched.values())) <= 10_000
+    assert sum(map(len, read(BlockServer(), roots)._prefetched.values())) <= 20_000

@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from p2pfs.client import user_cache
 from p2pfs.client.download import local_caches
 from p2pfs.client.download.local_caches import DirectoryCache, HashCache, clock_ns, content_tag
-from p2pfs.formats.ipld import hamt
 from p2pfs.formats.ipld.cid import CID, DAG_PB
 from p2pfs.formats.ipld.dagpb import PBLink
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from tests.unit.formats.ipld.dags import sharded_directory
 
 BLOCKS = {CID(DAG_PB, multihash(SHA2_256, block)): block for block in (b"one", b"two")}
 ONE, TWO = BLOCKS
@@ -32,7 +33,7 @@ def test_block_is_fetched_once_unless_cache_is_corrupt(here: Path) -> None:
 
     for damage, expected in ((b"", [ONE, TWO]), (b"", []), (b"one", [ONE, TWO]), (b"cut", [ONE, TWO])):
         requested.clear()
-        path = Path(local_caches.path_for("copy", "directories"))
+        path = Path(user_cache.path_for("copy", "directories"))
         if damage == b"cut":
             path.write_bytes(path.read_bytes()[:7])
         elif damage:
@@ -47,7 +48,7 @@ def test_only_changed_hamt_shards_are_fetched(here: Path) -> None:
     def stored(changed: int) -> tuple[CID, dict[CID, bytes], list[PBLink]]:
         links = [(ONE.encode(), b"name %d" % number, number) for number in range(3000)]
         links[changed] = (TWO.encode(), b"name %d" % changed, 2**60)
-        root, blocks = hamt.build(links, SHA2_256)
+        root, blocks = sharded_directory(links)
         return root.cid, {block.cid: block.data for block in blocks}, sorted(links)
 
     for changed, min_loads, max_loads in ((7, 200, 3000), (7, 0, 0), (8, 2, 8), (8, 0, 0)):
@@ -88,16 +89,16 @@ def test_any_stat_change_invalidates_cached_hash(here: Path) -> None:
 def test_no_cache_without_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_CACHE_HOME", "relative")
     monkeypatch.setattr(os.path, "expanduser", lambda path: path)
-    local_caches._write_file(local_caches.path_for("x", "files"), b"1")
-    assert local_caches._read_file(local_caches.path_for("x", "files")) == b""
+    local_caches._write_file(user_cache.path_for("x", "files"), b"1")
+    assert local_caches._read_file(user_cache.path_for("x", "files")) == b""
 
 
 def test_the_cache_does_not_grow_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    paths = [local_caches.path_for(name, "files") for name in "abc"]
+    paths = [user_cache.path_for(name, "files") for name in "abc"]
     for age, path in enumerate(paths):
         local_caches._write_file(path, b"0123456789")
         os.utime(path, (age, age))
-    monkeypatch.setattr(local_caches, "MAX_BYTES", 25)
+    monkeypatch.setattr(user_cache, "MAX_BYTES", 25)
     local_caches._write_file(paths[0], None)
-    local_caches._write_file(local_caches.path_for("d", "files"), b"1")
+    local_caches._write_file(user_cache.path_for("d", "files"), b"1")
     assert [bool(local_caches._read_file(path)) for path in paths] == [True, False, True]

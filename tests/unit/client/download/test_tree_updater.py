@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from p2pfs import errors
+from p2pfs.client.download import atomic_replace, tree_updater
 from p2pfs.client.download.file_attributes import NO_ATTRS
 from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.local_caches import HashCache, content_tag
-from p2pfs.client.download.update import atomic_replace, tree_updater
-from p2pfs.client.download.update.tree_updater import TreeUpdater
+from p2pfs.client.download.tree_updater import TreeUpdater
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.local.origin import Origin
@@ -80,3 +80,17 @@ def test_hard_linked_part_file_is_not_written(updater: TreeUpdater, here: Path) 
     os.close(fd)
     assert (here / "copy" / "a").read_bytes() == b"2"
     assert (here / "other").read_bytes() == b"has two names"
+
+
+def test_read_only_part_file_is_replaced(updater: TreeUpdater) -> None:
+    target, user = updater.claim(b"new"), os.geteuid()
+    assert target is not None
+    (Path("copy") / os.fsdecode(atomic_replace.part_name(b"new", "key"))).touch(0o444)
+    os.chmod("copy", 0o777)
+    os.seteuid(user or 54321)  # root may write to any file
+    try:
+        fd = updater.open_part(target, "key", NO_ATTRS)
+    finally:
+        os.seteuid(user)
+    assert fd is not None, updater.problems
+    os.close(fd)

@@ -11,25 +11,34 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.cluster.swim.member import MAX_INCARNATION, MAX_ROWS, Member, gossip_from_wire, gossip_to_wire
-from p2pfs.formats.json_records import decode
+from p2pfs.cluster.swim.member import MAX_INCARNATION, MAX_ROWS, Member
+from p2pfs.cluster.verbs import Table
+from p2pfs.formats.json_records import decode, encode
 from tests.strategies import MEMBERS
 
 GOOD = Member("abc", "node", ("10.0.0.1:4001", "[fe80::1%eth0]:4001"), "alive", 7, "east", 2.0, "0.1", True, 5, 6)
 
 
+def sent(row: Member) -> dict[str, object]:
+    return encode(row, is_sparse=True)
+
+
+def parse_table(value: object) -> Table:
+    return Table.from_body(json.dumps(value).encode())
+
+
 @given(MEMBERS)
 def test_row_round_trip(row: Member) -> None:
-    assert decode(Member, json.loads(json.dumps(row.to_wire()))) == row
+    assert decode(Member, json.loads(json.dumps(sent(row)))) == row
 
 
 @given(MEMBERS, st.lists(MEMBERS, max_size=3))
 def test_gossip_round_trip(me: Member, rows: list[Member]) -> None:
-    assert gossip_from_wire(json.loads(json.dumps(gossip_to_wire(me, rows)))) == (me, rows)
+    assert Table.from_body(Table(me, rows).to_body()) == Table(me, rows)
 
 
 def test_a_row_is_small() -> None:
-    assert len(json.dumps(Member("a" * 32, "node", ("10.0.0.1:4001",)).to_wire())) < 150
+    assert len(json.dumps(sent(Member("a" * 32, "node", ("10.0.0.1:4001",))))) < 150
 
 
 def test_the_order_is_that_of_swim() -> None:
@@ -75,12 +84,12 @@ BAD: dict[str, list[Any]] = {
 @pytest.mark.parametrize(("field", "value"), [(field, value) for field in BAD for value in BAD[field]])
 def test_a_bad_field_is_refused(field: str, value: object) -> None:
     with pytest.raises(errors.ProtocolError, match=field):
-        decode(Member, GOOD.to_wire() | {field: value})
+        decode(Member, sent(GOOD) | {field: value})
 
 
 @pytest.mark.parametrize("field", ["id", "name", "addresses", "state", "incarnation"])
 def test_a_missing_field_is_refused(field: str) -> None:
-    row = GOOD.to_wire()
+    row = sent(GOOD)
     del row[field]
     with pytest.raises(errors.ProtocolError, match=field):
         decode(Member, row)
@@ -98,8 +107,8 @@ JSON = st.recursive(
 @given(JSON, st.dictionaries(st.sampled_from(Member._fields), JSON, max_size=3))
 def test_anything_parses_or_is_refused(value: object, fields: dict[str, object]) -> None:
     for parse, candidate in (
-        (partial(decode, Member), value), (partial(decode, Member), GOOD.to_wire() | fields), (gossip_from_wire, value),
-        (gossip_from_wire, {"from": GOOD.to_wire(), "rows": [value]}),
+        (partial(decode, Member), value), (partial(decode, Member), sent(GOOD) | fields), (parse_table, value),
+        (parse_table, {"from": sent(GOOD), "rows": [value]}),
     ):
         try:
             parse(candidate)
@@ -109,4 +118,4 @@ def test_anything_parses_or_is_refused(value: object, fields: dict[str, object])
 
 def test_too_many_rows_are_refused_before_they_are_read() -> None:
     with pytest.raises(errors.ProtocolError, match="at most"):
-        gossip_from_wire({"from": GOOD.to_wire(), "rows": [None] * (MAX_ROWS + 1)})
+        parse_table({"from": sent(GOOD), "rows": [None] * (MAX_ROWS + 1)})

@@ -11,9 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.cluster.swim.member import MAX_INCARNATION
-from p2pfs.cluster.swim.membership import TICK_S, Member, Membership, SwimTiming
-from p2pfs.formats.json_records import decode
+from p2pfs.cluster.swim.member import MAX_INCARNATION, Member
+from p2pfs.cluster.swim.membership import TICK_S, Membership
+from p2pfs.cluster.swim.table import SwimTiming
+from p2pfs.formats.json_records import decode, encode
 from tests.strategies import MEMBERS
 
 
@@ -279,13 +280,13 @@ def test_placement_candidates() -> None:
         row("a", capacity=2.0, zone="z"), row("s", "suspect"), row("l", "left"), row("r", drains=True),
         row("old", "dead", dead_s=700), row("new", "dead", dead_s=10),
     )
-    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"me", "a", "s", "new"}
-    assert {one.id for one in membership.placement_candidates(595.0, 600)} == {"me", "a", "s"}
+    assert {one.id for one in membership.placement_candidates(0.0, lambda _: 600)} == {"me", "a", "s", "new"}
+    assert {one.id for one in membership.placement_candidates(595.0, lambda _: 600)} == {"me", "a", "s"}
     membership.drain()
-    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"a", "s", "new"}
+    assert {one.id for one in membership.placement_candidates(0.0, lambda _: 600)} == {"a", "s", "new"}
     membership.drain(False)
-    assert ("a", 2.0, "z") in membership.placement_candidates(0.0, 600)
-    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"me", "a", "s", "new"}
+    assert ("a", 2.0, "z") in membership.placement_candidates(0.0, lambda _: 600)
+    assert {one.id for one in membership.placement_candidates(0.0, lambda _: 600)} == {"me", "a", "s", "new"}
 
 
 def test_dead_time_is_gossiped() -> None:
@@ -393,7 +394,7 @@ def test_update_self_raises_incarnation() -> None:
 def test_disk_fault_is_taken_only_from_its_member() -> None:
     membership = table(row("a"))
     report = row("a")._replace(fault="read-only", fault_s=7)
-    assert decode(Member, report.to_wire()) == report
+    assert decode(Member, encode(report, is_sparse=True)) == report
     membership.merge(1.0, [report], "b")
     assert membership.get("a") == row("a"), "others may have it from long ago"
     membership.merge(1.0, [report], "a")
@@ -435,7 +436,7 @@ def test_invented_members_stay_out_of_table() -> None:
     for start in range(0, 10_000, 100):
         assert membership.merge(0.0, ghosts(100, start), "evil") == []
     assert {one.id for one in membership.snapshot()} == {"me", "a", "evil"}
-    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"me", "a", "evil"}
+    assert {one.id for one in membership.placement_candidates(0.0, lambda _: 600)} == {"me", "a", "evil"}
     assert membership.updates(100, "a") == []
     assert len(membership._unconfirmed) == SwimTiming().max_members
     assert membership.rejected_rows == 0, "the table itself has room"
@@ -535,7 +536,7 @@ def test_unproven_dead_rows_are_capped_and_own_nothing() -> None:
     membership = table(row("a"), row("evil"), timing=SwimTiming(max_members=20))
     membership.merge(0.0, ghosts(50, state="dead"), "evil")
     assert sum(one.state == "dead" for one in membership.members()) < 10
-    assert {one.id for one in membership.placement_candidates(0.0, 600)} == {"me", "a", "evil"}
+    assert {one.id for one in membership.placement_candidates(0.0, lambda _: 600)} == {"me", "a", "evil"}
     assert membership.updates(10, "a") == []
     membership.merge(0.0, [one._replace(state="alive", incarnation=9) for one in ghosts(50)], "evil")
     assert sum(one.is_reachable for one in membership.members()) == 3, "to be called alive takes more than words, too"
@@ -549,16 +550,16 @@ def test_unproven_dead_rows_are_capped_and_own_nothing() -> None:
 def test_accepted_rows_can_be_resent(rows: list[Member], later_s: int, dead_s: int) -> None:
     """One invalid row would make others reject the whole message, and so cut this node off from the cluster."""
     membership = table(row("a"))
-    received = [decode(Member, one._replace(dead_s=dead_s).to_wire()) for one in rows]
+    received = [decode(Member, encode(one._replace(dead_s=dead_s))) for one in rows]
     for source in ("", "a", *(one.id for one in received)):
         membership.merge(0.0, received, source)
     membership.tick(float(later_s))
     for one in [*membership.snapshot(), *membership.updates(100, "a")]:
-        assert decode(Member, one.to_wire()) == one
+        assert decode(Member, encode(one, is_sparse=True)) == one
 
 
 def test_dead_time_is_capped_by_last_contact() -> None:
     membership = table(row("a"), row("evil"))
     membership.merge(50.0, [], "a")
     membership.merge(60.0, [row("a", "dead", dead_s=10**9)], "evil")
-    assert "a" in {one.id for one in membership.placement_candidates(60.0, 600)}
+    assert "a" in {one.id for one in membership.placement_candidates(60.0, lambda _: 600)}

@@ -14,8 +14,10 @@ from p2pfs import errors
 from p2pfs.cluster.revoked_file import COPIES, FILE, load_revoked, repair_revoked, save_revoked
 from p2pfs.cluster.swim import revocation
 from p2pfs.cluster.swim.member import Member
-from p2pfs.cluster.swim.membership import Membership, SwimTiming
+from p2pfs.cluster.swim.membership import Membership
 from p2pfs.cluster.swim.revocation import MAX_BROADCASTS, MAX_IDS, Revocations
+from p2pfs.cluster.swim.table import SwimTiming
+from p2pfs.cluster.verbs import Table
 
 IDS = st.lists(st.sampled_from([letter * 32 for letter in "abcdefgh234567"]), max_size=20)
 
@@ -81,9 +83,13 @@ def test_retransmit_count(times: int, count: int) -> None:
 JSON = st.recursive(st.none() | st.booleans() | st.integers() | st.text(), lambda inner: st.lists(inner), max_leaves=5)
 
 
+def received(value: Any) -> list[str]:
+    return list(Table.from_body(Table(Member("a", "a", ()), [], value).to_body()).revoked)
+
+
 @given(IDS)
 def test_wire_round_trip(ids: list[str]) -> None:
-    assert revocation.from_wire(revocation.to_wire(ids)) == ids
+    assert received(ids) == ids
 
 
 @pytest.mark.parametrize("value", [
@@ -92,13 +98,13 @@ def test_wire_round_trip(ids: list[str]) -> None:
 ])
 def test_invalid_field_is_protocol_error(value: Any) -> None:
     with pytest.raises(errors.ProtocolError):
-        revocation.from_wire({"revoked": value})
+        received(value)
 
 
 @given(JSON)
 def test_any_json_is_a_list_of_ids_or_a_protocol_error(value: Any) -> None:
     try:
-        ids = revocation.from_wire({"revoked": value})
+        ids = received(value)
     except errors.ProtocolError:
         return
     assert all(revocation.ID.fullmatch(id) for id in ids)
@@ -125,7 +131,7 @@ def test_revoked_member_is_removed_in_any_state(state: str) -> None:
     changes = membership.revoke(1.0, [A])
     assert [(change.member.id, change.new) for change in changes] == [(A, "left")]
     assert [member.id for member in membership.members()] == [membership.me.id, B]
-    assert {candidate.id for candidate in membership.placement_candidates(1.0, 600.0)} == {membership.me.id, B}
+    assert {it.id for it in membership.placement_candidates(1.0, lambda _: 600.0)} == {membership.me.id, B}
     assert membership.revoke(2.0, [A]) == []
 
 

@@ -6,6 +6,7 @@ import shutil
 from devtools.harness.block_copies import block_copies, copies_of
 from p2pfs import errors
 from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.datadir import Packing
 from p2pfs.disks.layout import block_name
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.protocol.wire import MAX_BLOCK
@@ -21,7 +22,7 @@ class PackedDisk:
 
     def open(self):
         self.store = DiskStore(self.folder, **self.options)
-        self.store.is_packing = True
+        self.store.packs.packing = Packing.ALL
 
     def restart(self, how="stop"):
         if how == "stop":

@@ -10,6 +10,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.disks.blocks import disk_store
 from p2pfs.disks.blocks.io_jobs import read_small
+from p2pfs.disks.datadir import Packing
 from p2pfs.disks.index import block_index
 from p2pfs.disks.packs import appender, pack_check, pack_folder
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash, shard_of
@@ -50,6 +51,16 @@ def test_reading_a_batch_takes_one_query(disk):
     disk.store.index._db.set_trace_callback(queries.append)
     assert read_small(disk.store, blocks, BUFFER) == list(disk.blocks.values())
     assert len(queries) == 1
+
+
+def test_renewing_a_batch_shares_reads_and_finds_a_lost_record(disk, monkeypatch):
+    blocks = disk.put(128)
+    tokens = [disk.store.stat_block(it).token for it in blocks]
+    calls = trace(monkeypatch, "pread")
+    assert all(disk.store.have(blocks, renew=True)) and len(calls) == 16, "a window of these tests has eight"
+    assert not any(map(disk.store.discard, blocks, tokens))
+    os.truncate(disk.packs[0], disk.pack_bytes - 1)
+    assert disk.store.have(blocks, renew=True).count(False) == 1
 
 
 def test_a_batch_of_absent_blocks_takes_two_queries(disk):
@@ -231,7 +242,7 @@ def test_reads_and_writes_go_on_while_the_index_cannot_be_written(disk, monkeypa
 def test_files_are_packed_with_their_leases(disk, has_own_index):
     disk.options = {"index_path": str(disk.folder / "other.sqlite")} if has_own_index else {}
     disk.restart()
-    disk.store.is_packing = False
+    disk.store.packs.packing = Packing.NONE
     blocks, large = disk.put(100), disk.put(1, 70_000)
     assert disk.store.has(blocks[0], renew=True)
     leases = list(map(disk.store.stat_block, blocks))
@@ -247,9 +258,9 @@ def test_files_are_packed_with_their_leases(disk, has_own_index):
 
 
 def test_a_rollback_does_not_take_a_file_that_the_index_lacked(disk):
-    disk.store.is_packing = False
+    disk.store.packs.packing = Packing.NONE
     (block,) = disk.put(1)
-    disk.store.is_packing = True
+    disk.store.packs.packing = Packing.ALL
     disk.store.index.remove(block)
     token = disk.store.put(block, disk.blocks[block])
     disk.pack_files()
@@ -293,7 +304,7 @@ def test_a_damaged_key_hides_no_other_shards(disk):
 
 
 def test_a_file_that_cannot_be_deleted_stops_no_other_and_misses_no_renewal(disk, monkeypatch):
-    disk.store.is_packing = False
+    disk.store.packs.packing = Packing.NONE
     block = disk.put(100)[0]
     with monkeypatch.context() as patch:
         patch.setattr(os, "unlink", fail)
@@ -311,7 +322,8 @@ def test_threads_lose_nothing_while_packs_are_compacted_and_the_index_is_lost(di
             disk.store.put(block, data)
             assert disk.store.has(block, renew=True)
             if number % 2:
-                assert delete(disk.store, block)
+                # If the index is lost between the two steps of `delete`, the block counts as renewed, and stays.
+                assert any(delete(disk.store, block) for _ in range(10))
             else:
                 kept[block] = data
 

@@ -8,12 +8,14 @@ from types import SimpleNamespace
 from devtools.harness.block_copies import BlockCopy, copies_of
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.swim.member import Member
-from p2pfs.cluster.swim.membership import Membership, SwimTiming
+from p2pfs.cluster.swim.membership import Membership
+from p2pfs.cluster.swim.table import SwimTiming
+from p2pfs.config.options import RepairSection
 from p2pfs.content.stripes.block_exchange import StripeExchange
 from p2pfs.content.stripes.local_stripes import LocalStripes
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.datadir import prepare_data_dir
-from p2pfs.disks.disk_report import Fill
+from p2pfs.disks.fill_level import Fill
 from p2pfs.disks.index.live_block import LiveBlock
 from p2pfs.disks.set.disk_set import Copies, DiskSet
 from p2pfs.disks.set.mounted_disk import Disk
@@ -23,7 +25,7 @@ from p2pfs.formats.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.formats.stripes.stripe import Stripe
 from p2pfs.protocol.wire import MAX_BLOCK
-from p2pfs.repair.removal import Hold
+from p2pfs.repair.removal_rule import Hold
 from p2pfs.repair.remover import Remover
 
 _BUFFER = memoryview(bytearray(MAX_BLOCK))
@@ -87,7 +89,7 @@ class Machine:
 
     def remove(self, proposals, cutoff_ns=NOW_NS, stripe_blocks=()) -> list[Hold]:
         """Pass proposals to the remover of a single node, whose blocks are replicas unless they form a stripe."""
-        cluster = Cluster(Membership(Member("me", "me", ()), SwimTiming(), random.Random(0)), None, 600.0)
+        cluster = Cluster(Membership(Member("me", "me", ()), SwimTiming(), random.Random(0)), None, RepairSection)
         cluster.changed()
         local = SimpleNamespace(run=lambda call, *args: call(*args), store=self.store)
         here, replicas = LocalStripes(local, self.disks, self.data_dir, bool), self.disks.copies(0).target

@@ -309,3 +309,14 @@ def test_a_disk_whose_packs_cannot_be_read_is_not_drained(start, monkeypatch):
     monkeypatch.setattr(os, "pread", fail)
     machine.rebalance(blocks)
     assert disk.mode == "draining" and not disk.store.usage().blocks
+
+
+def test_packed_blocks_are_renewed_on_each_disk_in_shared_jobs(start, monkeypatch):
+    machine, jobs, submit = start(3, copies=2), [], DiskQueue.submit
+    blocks = list(machine.put(100))
+    copies = [(disk.store, it) for disk in machine.disks.disks for it in blocks if disk.store.has(it)]
+    tokens = [store.stat_block(it).token for store, it in copies]
+    monkeypatch.setattr(DiskQueue, "submit", lambda *args, **kwargs: jobs.append(1) or submit(*args, **kwargs))
+    assert all(machine.store.have(blocks, renew=True)) and len(jobs) <= 6
+    assert len(copies) == 200
+    assert not any(store.discard(it, token) for (store, it), token in zip(copies, tokens, strict=True))

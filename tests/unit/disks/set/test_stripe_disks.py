@@ -13,7 +13,7 @@ from p2pfs.disks.set import disk_copies
 from p2pfs.disks.set.disk_queue import DiskStalled
 from p2pfs.disks.set.stripe_disks import Placed, StripeBlock, StripeDisks
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash, shard_of
-from p2pfs.repair.removal import Hold
+from p2pfs.repair.removal_rule import Hold
 from tests.unit.disks.set.machine import NOW_NS
 
 
@@ -217,3 +217,28 @@ def test_a_run_that_is_read_says_so_if_a_disk_may_still_write_to_it(start, monke
         assert [type(it) for it in machine.store.read_many(slots)] == [errors.Busy], "no job was begun"
     finally:
         resumed.set()
+
+
+def stripes(count, shared=b""):
+    contents = [[shared or random.randbytes(99), *(random.randbytes(99) for _ in range(3))] for _ in range(count)]
+    groups = [{multihash(SHA2_256, data): memoryview(data) for data in it} for it in contents]
+    return [
+        StripeBlock(block, data, [*it][:position], is_last=position == 3)
+        for it in groups for position, (block, data) in enumerate(it.items())
+    ]
+
+
+def test_the_stripes_of_a_run_have_their_leaves_on_the_same_disks(start):
+    disks, first_disks = StripeDisks(start(4).disks), set()
+    for _ in range(4):
+        placed = [it.disk for it in disks.put_many(stripes(4), is_verified=True)]
+        assert len(set(placed)) == 4 and placed == placed[:4] * 4
+        first_disks.add(placed[0])
+    assert len(first_disks) == 4, "each disk has its turn"
+
+
+def test_stripes_that_share_a_block_keep_a_disk_for_each(start):
+    disks = StripeDisks(start(6).disks)
+    for number in range(20):
+        placed = [it.disk for it in disks.put_many(stripes(2, b"%d" % number), is_verified=True)]
+        assert len(set(placed[:4])) == len(set(placed[4:])) == 4

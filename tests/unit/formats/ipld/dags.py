@@ -6,11 +6,10 @@ import hashlib
 from collections.abc import Iterable, Iterator
 
 from p2pfs import errors
-from p2pfs.formats.ipld import dag, dagpb, unixfs
+from p2pfs.formats.ipld import dag, dagpb, hamt, unixfs
 from p2pfs.formats.ipld.balanced import BalancedLayout, Block, DagLink
-from p2pfs.formats.ipld.chunker import Chunker
 from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
-from p2pfs.formats.ipld.import_profile import Profile
+from p2pfs.formats.ipld.import_profile import Chunker, Profile
 from p2pfs.formats.ipld.multihash import SHA2_256, matches, multihash
 
 
@@ -53,6 +52,13 @@ def node(links: Iterable[tuple[CID, bytes, int]], data: bytes) -> Block:
     """Build a dag-pb block without validating it."""
     block = dagpb.encode([(cid.encode(), name, tsize) for cid, name, tsize in links], data)
     return Block(CID(DAG_PB, multihash(SHA2_256, block)), block)
+
+
+def sharded_directory(links: Iterable[dagpb.PBLink]) -> tuple[DagLink, list[Block]]:
+    """Build a HAMT, however few its entries are."""
+    blocks: list[Block] = []
+    entries = sorted((hamt.name_hash(name), name, link, tsize) for link, name, tsize in links)
+    return hamt.build(entries, SHA2_256, b"", lambda block, _: blocks.append(block)), blocks
 
 
 def file_node(children: Iterable[tuple[CID, int]]) -> Block:

@@ -10,8 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.formats.ipld.chunker import Chunker, fixed_chunks
-from p2pfs.formats.ipld.import_profile import CHUNKERS, MIB, Profile, profile
+from p2pfs.formats.ipld.import_profile import CHUNKERS, MIB, Chunker, Profile, fixed_chunks, profile
 from tests.unit.formats.ipld.dags import BlockDict, add_file, content
 
 SMALL_CDC = Profile("fastcdc", 4096, 1024, 8192, is_fixed=False)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs import errors
-from p2pfs.formats.ipld import dag, dagpb
+from p2pfs.formats.ipld import dag, directory
 from p2pfs.formats.ipld.directory import DirEntry, build_directory, build_symlink, check_name
 from p2pfs.formats.ipld.import_profile import HAMT_THRESHOLD_BYTES, Profile
 from tests.unit.formats.ipld.dags import BlockDict, raw
@@ -52,16 +52,6 @@ def test_a_name_that_comes_twice_is_refused_by_name() -> None:
         build_directory([DirEntry(b"twin", LEAF, 1), DirEntry(b"a", LEAF, 1), DirEntry(b"twin", LEAF, 2)], Profile())
 
 
-@given(st.lists(st.tuples(st.integers(1, 255), st.integers(0, 2**64 - 1)), max_size=40))
-def test_size_estimate_matches_block(shapes: list[tuple[int, int]]) -> None:
-    from p2pfs.formats.ipld.directory import _estimate_size
-
-    links = [(LEAF.encode(), b"n" * length, tsize) for length, tsize in shapes]
-    assert _estimate_size(links, b"\x08\x01", Profile()) == len(dagpb.encode(links, b"\x08\x01"))
-    old = Profile(counts_block_bytes=False)
-    assert _estimate_size(links, b"\x08\x01", old) == sum(36 + length for length, _ in shapes)
-
-
 @pytest.mark.parametrize("counts_block_bytes", [True, False])
 def test_a_directory_is_sharded_only_beyond_the_threshold(counts_block_bytes: bool) -> None:
     made = Profile(counts_block_bytes=counts_block_bytes)
@@ -74,6 +64,15 @@ def test_a_directory_is_sharded_only_beyond_the_threshold(counts_block_bytes: bo
     over = [*entries, DirEntry(b"n" * (101 + rest), LEAF, 1)]
     assert len(list(build_directory(at, made)[1])) == 1
     assert len(list(build_directory(over, made)[1])) > 1
+
+
+@pytest.mark.parametrize("count", [0, 3, 4, 8, 30])
+def test_the_link_does_not_depend_on_the_read_ahead(monkeypatch: pytest.MonkeyPatch, count: int) -> None:
+    monkeypatch.setattr(directory, "HAMT_THRESHOLD_BYTES", 1000)
+    entries = [DirEntry(b"%d" % index, LEAF, 1) for index in range(count)]
+    link, _ = build_directory(entries, Profile())
+    monkeypatch.setattr(directory, "_ENTRIES_PER_TRY", 4)
+    assert build_directory(entries, Profile())[0] == link
 
 
 def test_symbolic_links_keep_their_target() -> None:

@@ -10,14 +10,13 @@ from p2pfs import errors
 from p2pfs.formats.ipld import dag, dagpb, hamt, unixfs, varint
 from p2pfs.formats.ipld.balanced import Block
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.ipld.multihash import SHA2_256
-from tests.unit.formats.ipld.dags import BlockDict, node, raw
+from tests.unit.formats.ipld.dags import BlockDict, node, raw, sharded_directory
 
 LEAF = raw(b"x").cid
 
 
 def build(names: list[bytes]) -> tuple[CID, BlockDict]:
-    link, blocks = hamt.build([(LEAF.encode(), name, 1) for name in names], SHA2_256)
+    link, blocks = sharded_directory([(LEAF.encode(), name, 1) for name in names])
     return link.cid, BlockDict(blocks)
 
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs.formats.ipld import dag, dagpb, unixfs
-from p2pfs.node.pins.listing import kind_of
+from p2pfs.pins.versions import kind_of
 from tests.unit.formats.ipld.dags import node, raw
 
 LEAF = raw(b"x").cid

@@ -5,15 +5,14 @@ from __future__ import annotations
 import pytest
 
 from p2pfs import errors
-from p2pfs.formats.ipld import hamt, unixfs
+from p2pfs.formats.ipld import unixfs
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.ipld.multihash import SHA2_256
 from p2pfs.formats.ipld.tree_diff import TreeDiff
-from tests.unit.formats.ipld.dags import BlockDict, node, raw
+from tests.unit.formats.ipld.dags import BlockDict, node, raw, sharded_directory
 
 
 def sharded(store: BlockDict, files: dict[bytes, bytes]) -> CID:
-    root, blocks = hamt.build([(raw(data).cid.encode(), name, len(data)) for name, data in files.items()], SHA2_256)
+    root, blocks = sharded_directory([(raw(data).cid.encode(), name, len(data)) for name, data in files.items()])
     for block in blocks:
         store.put(block)
     return root.cid

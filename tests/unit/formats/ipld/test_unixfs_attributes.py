@@ -63,7 +63,7 @@ def test_attributes_round_trip(mode: int | None, mtime: tuple[int, int]) -> None
         what: Any = [] if build is build_directory else b"target"
         link, made = build(what, Profile(), encode_attributes(mode, mtime))
         block = made if isinstance(made, Block) else next(made)
-        found = dag.describe(link.cid, block.data)
+        found = described(link.cid, block.data)
         assert (found.get("mode"), found["mtime"]) == (mode, [*mtime])
 
 
@@ -76,7 +76,7 @@ def test_attributes_do_not_change_leaves() -> None:
     for block in (*done, *rest):
         blocks.put(block)
     assert [span.cid for span in dag.spans(blocks.load, root.cid, 0, 40)] == leaves
-    *others, found = [dag.describe(block.cid, block.data) for block in (*done, *rest)]
+    *others, found = [described(block.cid, block.data) for block in (*done, *rest)]
     assert found == {"type": "file", "size": 40, "mode": 0o600, "mtime": [1, 2]}
     assert not any("mode" in other for other in others)
 
@@ -85,7 +85,11 @@ def test_hamt_keeps_attributes_in_root() -> None:
     entries = [DirEntry(b"%0200d" % number, raw(b"").cid, 0) for number in range(2000)]
     plain, _ = build_directory(entries, Profile())
     link, made = build_directory(entries, Profile(), encode_attributes(0o755, (1, 2)))
-    *others, found = [dag.describe(block.cid, block.data) for block in made]
+    *others, found = [described(block.cid, block.data) for block in made]
     assert found == {"type": "directory", "size": None, "mode": 0o755, "mtime": [1, 2]}
     assert len(others) > 1 and not any("mode" in other for other in others)
     assert link.cid != plain.cid
+
+
+def described(cid, block):
+    return {name: it for name, it in dag.describe(cid, block)._asdict().items() if it is not None or name == "size"}

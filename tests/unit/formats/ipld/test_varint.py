@@ -18,7 +18,6 @@ def test_round_trip_at_offset(value: int, before: bytes, after: bytes) -> None:
     end = len(data) - len(after)
     assert varint.decode(data, len(before)) == (value, end)
     assert varint.decode_protobuf(data, len(before)) == (value, end)
-    assert varint.length(value) == len(varint.encode(value))
 
 
 @pytest.mark.parametrize(("value", "hex"), [

@@ -14,10 +14,9 @@ import pytest
 from p2pfs import errors
 from p2pfs.formats.ipld import branch, car, dag, varint
 from p2pfs.formats.ipld.balanced import BalancedLayout, Block, DagLink
-from p2pfs.formats.ipld.chunker import fixed_chunks
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.directory import DirEntry, build_directory, build_symlink
-from p2pfs.formats.ipld.import_profile import Profile, profile
+from p2pfs.formats.ipld.import_profile import Profile, fixed_chunks, profile
 from tests.unit.formats.ipld.dags import BlockDict, add_file, content, node, sha256_of
 from tests.vectors import recipes
 

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from p2pfs.content.stripes.rules.allowance import Allowance
+from p2pfs.content.stripes.rules.waste_limit import Allowance
 from p2pfs.formats.ipld.multihash import SHA2_256, SHA2_512, multihash
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.formats.stripes import pieces

@@ -10,15 +10,15 @@ from types import SimpleNamespace
 from typing import Any, cast
 
 from p2pfs.access.principal import ANONYMOUS
+from p2pfs.buckets.gateway_verbs import RowQuery, Rows, UploadRequest, Written
+from p2pfs.buckets.handlers.ledger_rows import run_queries
 from p2pfs.buckets.rows import BucketInfo, Object, ObjectContent
-from p2pfs.buckets.uploads import UploadRequest, Written
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.node_api.ledger import LedgerClient
 from p2pfs.gateway.s3.request import S3Request
 from p2pfs.ledger.rows import Row, RowKey, Txn
 from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.ledger.storage.writer import Ledger
-from p2pfs.node.handlers.buckets.ledger_rows import run_queries
 from p2pfs.node.ledger_rules import ledger_rules
 from p2pfs.protocol import wire
 
@@ -56,9 +56,9 @@ class LocalNode(LedgerClient):
                 self.reader.close()
                 self.reader = reader
 
-    def rows(self, allow_stale: bool = False, **fields: Any) -> dict[str, Any]:
-        response = run_queries(self.reader, json.loads(wire.dump_json(fields)))
-        return dict(json.loads(wire.dump_json(response)))
+    def rows(self, query: RowQuery, allow_stale: bool = False) -> Rows:
+        found = run_queries(self.reader, wire.decode_body(RowQuery, wire.encode_body(query)))
+        return wire.decode_body(Rows, wire.encode_body(found))
 
     def change(self, change: Txn) -> int | RowKey:
         self.step()

@@ -12,8 +12,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from p2pfs import errors
+from p2pfs.buckets.gateway_verbs import UploadRequest, Written
 from p2pfs.buckets.rows import Object, ObjectContent
-from p2pfs.buckets.uploads import UploadRequest, Written
 from p2pfs.formats.crypt.segments import ciphertext_size
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.buckets import encrypted_content, sse_c

@@ -11,9 +11,9 @@ from werkzeug.wrappers import Request
 
 from p2pfs import errors
 from p2pfs.access.revocations import LOGIN_LEASE_S
+from p2pfs.access.verbs import VerifiedToken
 from p2pfs.gateway.common import ttl_cache
-from p2pfs.gateway.common.authentication import Authenticator, is_from_this_machine
-from p2pfs.gateway.common.node_client import Admitted
+from p2pfs.gateway.common.token_auth import Authenticator, is_from_this_machine
 from p2pfs.protocol.rights import ROLES, Right
 
 NOTHING = Right(0)
@@ -24,15 +24,15 @@ class FakeNode:
     """A fake node that accepts one token."""
 
     def __init__(self) -> None:
-        self.access = self
+        self.transport = self
         self.calls = 0
         self.good = "good"
 
-    def admit(self, token: str) -> Admitted:
+    def call(self, verb, request) -> VerifiedToken:
         self.calls += 1
-        if token != self.good:
+        if request.token != self.good:
             raise errors.IdentityRefused("no")
-        return Admitted("id", "admin", int(time.time()) + 3600)
+        return VerifiedToken("id", "admin", int(time.time()) + 3600, "", "", "")
 
 
 def rights(

@@ -9,10 +9,11 @@ from typing import cast
 import pytest
 from werkzeug.test import Client
 
+from p2pfs.access.verbs import VerifiedToken
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.common import ttl_cache
-from p2pfs.gateway.common.authentication import Authenticator
-from p2pfs.gateway.common.node_client import Admitted, NodeClient, Resolved
+from p2pfs.gateway.common.node_client import NodeClient, Resolved
+from p2pfs.gateway.common.token_auth import Authenticator
 from p2pfs.gateway.router import CACHE_TTL_S, REFRESH_AFTER_S, Router
 
 DATA = b"0123456789"
@@ -40,7 +41,7 @@ class FakeNode:
     """A fake node with one file."""
 
     def __init__(self) -> None:
-        self.access = self
+        self.transport = self
         self.calls = 0
         self.on_resolve: Callable[[], None] = lambda: None
 
@@ -54,8 +55,8 @@ class FakeNode:
 
     reader = NodeClient.reader
 
-    def admit(self, token: str) -> Admitted:
-        return Admitted("id", "read", 2**40)
+    def call(self, verb, request) -> VerifiedToken:
+        return VerifiedToken("id", "read", 2**40, "", "", "")
 
 
 def make_client(node: FakeNode, anonymous: str) -> Client:

@@ -7,7 +7,7 @@ import tracemalloc
 
 import pytest
 
-from p2pfs.gateway.http.gather import gather
+from p2pfs.gateway.http.body import gather
 
 
 @pytest.mark.trouble

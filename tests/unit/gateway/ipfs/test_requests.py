@@ -15,7 +15,7 @@ from p2pfs.gateway.common import file_names, file_response
 from p2pfs.gateway.http.conditional import ByteRange
 from p2pfs.gateway.ipfs import car_response, headers, html_pages
 from p2pfs.gateway.ipfs.car_response import EntityBytes
-from p2pfs.gateway.ipfs.content_path import ContentPath
+from p2pfs.gateway.ipfs.headers import ContentPath
 from tests.unit.formats.ipld.dags import BlockDict, file_node, node, raw
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from p2pfs import errors
 from p2pfs.config import load
-from p2pfs.gateway.s3.addressing import S3Address, parse_address
+from p2pfs.gateway.s3.request import S3Address, parse_address
 from p2pfs.s3_formats.checks import check_bucket_name
 from p2pfs.s3_formats.error_codes import S3Error
 

@@ -9,7 +9,9 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.ledger.raft.bootstrap import Bootstrap, initial_state, refetch_state
-from p2pfs.ledger.raft.log import EPOCH_TERMS, TermStart
+from p2pfs.ledger.raft.effects import LogWrite, NotLeader, RaftStep
+from p2pfs.ledger.raft.leader import RaftTiming
+from p2pfs.ledger.raft.log import EPOCH_TERMS, AppliedState, LogEntry, PersistentState, SnapshotChunk, TermStart
 from p2pfs.ledger.raft.messages import (
     AppendEntries,
     AppendResponse,
@@ -20,19 +22,7 @@ from p2pfs.ledger.raft.messages import (
     from_wire,
     to_wire,
 )
-from p2pfs.ledger.raft.state_machine import (
-    AppliedState,
-    LogEntry,
-    LogWrite,
-    NotLeader,
-    PersistentState,
-    Position,
-    Raft,
-    RaftStep,
-    RaftTiming,
-    SnapshotChunk,
-)
-from p2pfs.ledger.raft.voter_selection import VoterCandidate, next_voters, target_voter_count
+from p2pfs.ledger.raft.state_machine import Position, Raft
 
 A, B, C, D, E = "a/1", "b/1", "c/1", "d/1", "e/1"
 TIMING = RaftTiming()
@@ -289,31 +279,6 @@ def test_voter_change_waits_for_catch_up_and_previous_change() -> None:
     assert raft.voters == (A, B, D)
     with pytest.raises(ValueError, match="only one voter"):
         raft.change_voters(10.3, [A])
-
-
-def test_voter_selection_converges_and_keeps_live_voters() -> None:
-    for size in range(1, 9):
-        names = [f"{name}/1" for name in "abcdefgh"[:size]]
-        for dead_s in itertools.product([0.0, 100.0, 700.0], repeat=min(size, 3)):
-            members = [VoterCandidate(id, "z", (*dead_s, 0, 0, 0, 0, 0)[n]) for n, id in enumerate(names)]
-            voters = tuple(names[:5])
-            for _ in range(12):
-                new = next_voters(voters, members)
-                assert len(set(new) ^ set(voters)) <= 1
-                assert all(next(m for m in members if m.raft_id == id).dead_s >= 600 for id in set(voters) - set(new))
-                voters, old = new, voters
-            assert voters == old
-
-
-def test_voter_selection_by_count_zone_and_state() -> None:
-    assert [target_voter_count(count) for count in (1, 2, 3, 6, 7, 100)] == [1, 2, 3, 3, 5, 5]
-    rows = [VoterCandidate(A, "x"), VoterCandidate(B, "x"), VoterCandidate(C, "y"), VoterCandidate(D, "z")]
-    assert next_voters((A,), rows) == (A, C)
-    assert next_voters((A, C), rows) == (A, C, D)
-    assert next_voters((A, B, C), [*rows[1:], VoterCandidate("a/2")]) == (B, C), "its ledger was lost"
-    assert next_voters((A, B), [rows[0], rows[1]._replace(is_draining=True)]) == (A,)
-    alone = [rows[0], rows[1], rows[2]._replace(dead_s=900)]
-    assert next_voters((A, B, C), alone) == (A, B, C), "nobody is there instead"
 
 
 # --- bootstrap ---------------------------------------------------------------------------------------

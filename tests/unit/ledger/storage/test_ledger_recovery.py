@@ -13,6 +13,7 @@ import pytest
 from p2pfs import errors
 from p2pfs.catalog.schema import quarantine
 from p2pfs.disks.datadir import prepare_data_dir, upgrade_format
+from p2pfs.ledger.conflict_reports import SupersededLedger
 from p2pfs.ledger.raft.effects import LogWrite
 from p2pfs.ledger.raft.log import AppliedState, LogEntry, PersistentState, TermStart
 from p2pfs.ledger.rows import Row, RowKey
@@ -20,7 +21,6 @@ from p2pfs.ledger.storage import ledger_journal, ledger_recovery
 from p2pfs.ledger.storage.ledger_recovery import open_ledger
 from p2pfs.ledger.storage.raft_storage import RaftStorage, encode_command
 from p2pfs.ledger.storage.reader import LedgerReader
-from p2pfs.ledger.storage.superseded import SupersededLedger
 
 PAGE = 4096
 TERMS = (TermStart(1, 11),)

@@ -21,7 +21,7 @@ from p2pfs.ledger.rows import ABSENT, FULL, Row, RowKey, Txn
 from p2pfs.ledger.storage import reader
 from p2pfs.ledger.storage.raft_storage import RaftStorage, encode_command
 from p2pfs.ledger.storage.reader import LedgerReader
-from p2pfs.ledger.storage.rules import Rules
+from p2pfs.ledger.storage.transaction_hooks import Rules
 
 DAY_MS = 24 * 3600 * 1000
 
@@ -175,9 +175,9 @@ def test_another_programs_file_is_left_alone(tmp_path: Path) -> None:
 
 def test_a_version_without_buckets_refuses_a_data_directory_with_them(tmp_path: Path) -> None:
     kept = open_storage(tmp_path / "ledger.sqlite")
-    assert (tmp_path / "format").read_text().startswith("9\n")
+    assert (tmp_path / "format").read_text().startswith("41\n")
     apply(kept, 1, (row_key(1), value(1)))
-    assert (tmp_path / "format").read_text().startswith("10\n")
+    assert (tmp_path / "format").read_text().startswith("42\n")
     kept.close()
 
 

@@ -6,8 +6,9 @@ import pytest
 
 from p2pfs.content.stripes.rules.decisions import assess
 from p2pfs.content.stripes.rules.placement import Topology, place
-from p2pfs.content.stripes.rules.survival import Location, Survival
+from p2pfs.content.stripes.rules.survival import Location
 from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes.status_records import Survival
 from tests.unit.content.stripes.rules.layouts import LAYOUTS, hosts_with, on, spread, stripe_of, topology_of
 
 STRIPE = stripe_of(Redundancy(4, 2), 0)

@@ -8,8 +8,9 @@ import pytest
 
 from p2pfs.content.stripes.rules.decisions import assess
 from p2pfs.content.stripes.rules.placement import place
-from p2pfs.content.stripes.rules.survival import Location, Survival, policy_survival, survival_of, weakest
+from p2pfs.content.stripes.rules.survival import Location, policy_survival, survival_of, weakest
 from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes.status_records import Survival
 from tests.unit.content.stripes.rules.layouts import LAYOUTS, hosts_with, on, stripe_of, topology_of
 
 POLICY = Redundancy(4, 2)

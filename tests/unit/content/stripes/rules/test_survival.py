@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from p2pfs.content.stripes.rules.survival import UNREADABLE, Location, Locations, Survival, survival_of, weakest
+from p2pfs.content.stripes.rules.survival import UNREADABLE, Location, Locations, survival_of, weakest
 from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes.status_records import Survival
 from tests.unit.content.stripes.rules.layouts import hosts_with, topology_of
 
 TOPOLOGY = topology_of(hosts_with([2] * 7, "aabbcde"))

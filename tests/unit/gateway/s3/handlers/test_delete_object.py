@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 
 from p2pfs.access.principal import ANONYMOUS
 from p2pfs.buckets.events.events import EVENT
+from p2pfs.buckets.gateway_verbs import RowQuery, Rows
 from p2pfs.buckets.rows import Object, bucket_row_key
 from p2pfs.gateway.buckets import batch_deletion, batch_transaction
 from p2pfs.gateway.buckets.backend import Backend, version_row_keys
@@ -64,16 +65,14 @@ class FakeLedger(LedgerClient):
 
     confirmed_ms = stamp_ms
 
-    def rows(self, allow_stale: bool = False, **query: Any) -> dict[str, Any]:
-        if "versions" in query:
-            return versions_response(self, query["versions"])
-        result = {
-            "places": [self.stored[it].to_wire() if it in self.stored else None for it in query.get("places", ())]
-        }
-        if after := query.get("after"):
-            until = query.get("until")
+    def rows(self, query: RowQuery, allow_stale: bool = False) -> Rows:
+        if query.versions:
+            return versions_response(self, query.versions)
+        result = Rows([self.stored[it].to_wire() if it in self.stored else None for it in query.places or ()])
+        if after := query.after:
+            until = query.until
             later = (it for it in self.stored if it[:2] == after[:2] and it > after and (not until or it.key < until))
-            result["rows"] = [self.stored[it].to_wire() for it in sorted(later)[: query["limit"]]]
+            result = result._replace(rows=[self.stored[it].to_wire() for it in sorted(later)[: query.limit]])
         return result
 
     def change(self, change: Txn) -> int | RowKey:

@@ -1,0 +1,1 @@
+"""The job `changes` of `make bench-peers`: new versions of files, sent with p2pfs, rsync and restic."""

@@ -1,0 +1,51 @@
+"""Asks what the cluster lacks, and gets the chunks of local and of stored files for `formats/delta.py` to compare."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator
+
+from p2pfs import errors
+from p2pfs.base.batched import batched
+from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.formats import delta
+from p2pfs.formats.delta import Chunk, FileRanges
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.pins.delta_verbs import CHUNKS, MAX_ASKED, MISSING, Asked, Described
+from p2pfs.protocol.verbs import MAX_PART
+
+
+def missing(calls: Calls, deadline: Deadline, cids: Iterable[CID], is_deep: bool = False) -> set[CID]:
+    """Return the blocks that the cluster lacks."""
+    result = set[CID]()
+    for batch in batched(dict.fromkeys(cids), MAX_ASKED):
+        numbers = set(calls.call(deadline, MISSING, Asked(batch, is_deep)).numbers)
+        result.update(cid for number, cid in enumerate(batch) if number in numbers)
+    return result
+
+
+def stored_chunks(calls: Calls, deadline: Deadline, files: list[FileRanges]) -> list[list[Chunk]]:
+    """Ask the node, in one request. With the first two arguments bound, this is a `delta.Describe`."""
+    signatures, limit = bytearray(), delta.max_signature_bytes(files)
+    for part in calls.stream(deadline, CHUNKS, Described(files)):
+        signatures += part
+        if len(signatures) > limit:
+            raise errors.ProtocolError("the node describes more chunks than the ranges can have")
+    return delta.parse_chunks(files, bytes(signatures))
+
+
+def local_chunks(fd: int, file: FileRanges) -> list[Chunk]:
+    """Describe ranges of an open file. If it is too short for them by now, it has no chunks. Raises OSError."""
+    signatures = b"".join(delta.sign(read_range(fd, start, stop), file.chunk_bytes) for start, stop in file.ranges)
+    try:
+        return delta.parse_chunks([file], signatures)[0]
+    except errors.ProtocolError:
+        return []
+
+
+def read_range(fd: int, start: int, stop: int) -> Iterator[bytes]:
+    """Yield a range of an open file in parts, or what the file has of it. Raises OSError."""
+    while start < stop and (piece := os.pread(fd, min(stop - start, MAX_PART), start)):
+        yield piece
+        start += len(piece)

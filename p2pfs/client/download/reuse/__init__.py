@@ -1,0 +1,1 @@
+"""Takes content from local files instead of fetching it."""

@@ -1,1 +1,0 @@
-"""Decides what an S3 request may do: roles, key limits, ACLs and bucket policies."""

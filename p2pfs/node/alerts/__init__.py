@@ -1,1 +1,0 @@
-"""Tells the operator when the cluster's health changes, without a monitoring system."""

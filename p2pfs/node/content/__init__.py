@@ -1,1 +1,0 @@
-"""Makes written content durable: its redundancy policy, its ingest, and the publishing of its pins."""

@@ -1,1 +1,0 @@
-"""Converts stored content between replicas and parity."""

@@ -1,1 +1,0 @@
-"""Request handlers: one function for each wire verb. No handler imports another."""

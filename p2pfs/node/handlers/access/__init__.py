@@ -1,1 +1,0 @@
-"""The verbs on credentials: keys, tokens, certificates, share links and invitations."""

@@ -1,1 +1,0 @@
-"""The verbs with which operators inspect and maintain a cluster."""

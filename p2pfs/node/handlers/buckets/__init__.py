@@ -1,1 +1,0 @@
-"""The verbs on buckets and their objects."""

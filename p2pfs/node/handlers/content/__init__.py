@@ -1,1 +1,0 @@
-"""The verbs that store, read and describe content."""

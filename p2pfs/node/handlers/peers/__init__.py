@@ -1,1 +1,0 @@
-"""The verbs that members send to each other."""

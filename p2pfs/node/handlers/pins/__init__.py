@@ -1,1 +1,0 @@
-"""The verbs that list, change and remove pins."""

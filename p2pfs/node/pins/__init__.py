@@ -1,1 +1,0 @@
-"""Finds, lists and prunes pins by the names and REFs that users give."""

@@ -1,0 +1,159 @@
+"""Handles UNPIN, REMOVE and RESTORE, which remove names and versions and restore them while their blocks exist."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+
+from p2pfs import errors
+from p2pfs.buckets.bucket_objects import Objects
+from p2pfs.buckets.names import SCHEME, split_version
+from p2pfs.catalog import pin_versions
+from p2pfs.catalog.pins import Pin, beyond_newest
+from p2pfs.catalog.protection import Protection
+from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
+from p2pfs.cluster.cluster_clock import ClusterClock
+from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.config import Config
+from p2pfs.content.stripes.components import StripeStore
+from p2pfs.content.upload import Uploads
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.net.handler_session import handles
+from p2pfs.net.server import Session
+from p2pfs.pins import verbs
+from p2pfs.pins.resolve_ref import Resolver
+from p2pfs.pins.verbs import ByRef, Removed, RemoveRequest, Repinned, Restored, Unpinned
+from p2pfs.pins.versions import Versions
+from p2pfs.protocol import wire
+from p2pfs.transfers.records import ingest_progress
+from p2pfs.transfers.streams import send_rows
+
+GLOB_CHARS = frozenset("*?[")
+MAX_RESPONSE_BYTES = wire.MAX_MESSAGE // 2
+"""Size limit of an UNPIN response. Pins that do not fit into it are removed nevertheless."""
+
+
+@dataclass
+class RemoveHandlers:
+    """Removes pins, and brings them back."""
+
+    config: Callable[[], Config]
+    cluster: Cluster
+    clock: ClusterClock
+    objects: Objects
+    stripes: StripeStore
+    uploads: Uploads
+    catalog: ReplicatedCatalog
+    resolver: Resolver
+    versions: Versions
+
+    @handles(verbs.UNPIN)
+    def unpin(self, session: Session, request: ByRef) -> Unpinned:
+        """Remove a name with all its versions, every pin of a CID, or an object."""
+        removed, size = [], 0
+        for row in self._remove(RemoveRequest(request.ref)):
+            size += len(wire.encode_body(row))
+            if size < MAX_RESPONSE_BYTES:
+                removed.append(row)
+        return Unpinned(removed)
+
+    @handles(verbs.REMOVE)
+    def remove(self, session: Session, request: RemoveRequest) -> None:
+        """Like UNPIN, with the options of `RemoveRequest`. Streams a row for each removed pin."""
+        send_rows(session, self._remove(request))
+
+    def _remove(self, request: RemoveRequest) -> Iterator[Removed]:
+        """Perform the removal and yield a row for each removed pin, newest version of each name first."""
+        try:
+            resolved = self.resolver.find(request.ref, is_exact=True)
+        except (errors.NotFound, errors.Unavailable):
+            matches = self._matching_names(request)
+            if not matches:
+                raise
+            for name in matches:
+                yield from self._write_tombstones(request, pin_versions.live(self.catalog, name))
+            return
+        if resolved.row_key is not None:
+            name = f"{SCHEME}{resolved.row_key.bucket}/{resolved.row_key.key}"
+            if split_version(request.ref)[1] is not None:
+                raise errors.UsageError(f"a single version of {name} can be removed only with an S3 client")
+            if request.keep_last or request.older_than_s:
+                raise errors.UsageError(f"{name} is an object: its bucket's rules say which versions are kept")
+            if not request.dry_run:
+                self.objects.remove(resolved.row_key.bucket, resolved.row_key.key)
+            yield Removed(resolved.cid, name)
+            return
+        if resolved.path:
+            raise errors.UsageError(f"{request.ref!r} is inside a root; only a root can be removed")
+        if resolved.pin is not None and resolved.pin.name == request.ref:
+            yield from self._write_tombstones(request, pin_versions.live(self.catalog, request.ref))
+            return
+        if request.keep_last:
+            raise errors.UsageError(f"{request.ref!r} is one version; give a name to keep some of its versions")
+        catalog = self.catalog
+        pins = [resolved.pin] if resolved.pin and resolved.is_dated else catalog.run(
+            catalog.catalog.find_cid, resolved.cid
+        )
+        if not pins:
+            raise errors.NotFound(f"{resolved.cid} is not pinned")
+        yield from self._write_tombstones(request, pins)
+
+    def _matching_names(self, request: RemoveRequest) -> list[str]:
+        """Return the names that match a REF that was not found, if it is a pattern."""
+        replicated_catalog = self.catalog
+        if not request.patterns or not GLOB_CHARS & set(request.ref):
+            return []
+        if replicated_catalog.run(replicated_catalog.catalog.find_removed, name=request.ref):
+            return []  # `report[1]` was a name a moment ago: removing it twice must not remove `report1`
+        return list(pin_versions.matching_names(replicated_catalog, request.ref))
+
+    def _write_tombstones(self, request: RemoveRequest, pins: Iterable[Pin]) -> Iterator[Removed]:
+        """Write tombstones for the pins that the request selects. `pins` must be ordered newest first."""
+        replicated_catalog = self.catalog
+        cutoff = self.clock.require_ms() / 1000 - request.older_than_s if request.older_than_s else 0
+        selected = [
+            pin for pin in beyond_newest(pins, request.keep_last) if not request.older_than_s or pin.created < cutoff
+        ]
+        until = None
+        if not request.dry_run:
+            pin_versions.remove_versions(replicated_catalog, selected, self.cluster.id)
+            until = replicated_catalog.now_ms() / 1000 + self.config().storage.gc_grace
+        for pin in selected:
+            yield Removed(pin.cid, pin.name, pin.size, pin.created, until)
+
+    @handles(verbs.RESTORE)
+    def restore(self, session: Session, request: ByRef) -> Repinned:
+        """Pin again the newest removed version of a name, or every removed pin of a CID."""
+        with contextlib.ExitStack() as until_pinned:
+            records = self._with_stripes(session, self.versions.find_to_restore(request.ref), until_pinned)
+            upload = self.uploads.open_upload(Redundancy.of_replicas(max(pin.replicas for pin in records)))
+            with ingest_progress(session, upload.ingest), upload:
+                for root in {pin.cid for pin in records if pin.coding is None}:
+                    upload.include(root)
+                self.versions.commit_pins(upload, [
+                    pin._replace(removed=False, origin=self.cluster.id, expires=None if pin.removed else pin.expires)
+                    for pin in pin_versions.in_original_order(self.catalog, records)
+                ], session.peer.rights, borrows=True)
+                until_pinned.close()  # their check may take long, and the client needs to hear of progress
+        return Repinned([Restored(pin.cid, pin.name, was_removed=pin.removed) for pin in records])
+
+    def _with_stripes(
+        self, session: Session, records: list[Pin], until_pinned: contextlib.ExitStack
+    ) -> list[Pin]:
+        """Give each record its own policy back. Stripes that are still durable are reused; others are rewritten."""
+        coded: dict[tuple[CID, Redundancy], Protection] = {}
+        restored = []
+        for pin in records:
+            old = Protection.of(pin)
+            if old.map is not None:
+                self.stripes.preload(old.map)
+            if old.policy.is_coded and (pin.cid, old.policy) not in coded:
+                upload = until_pinned.enter_context(self.uploads.open_upload(old.policy))
+                with ingest_progress(session, upload.ingest):
+                    upload.include(pin.cid)
+                    until_pinned.enter_context(upload.committing())
+                coded[pin.cid, old.policy] = Protection(old.policy.replicas, upload.coding)
+            restored.append(coded.get((pin.cid, old.policy), Protection(pin.replicas)).apply(pin))
+        return restored

@@ -1,0 +1,229 @@
+"""Handles STORE and IMPORT, which read streamed content, report progress, and respond with a receipt."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from p2pfs import errors
+from p2pfs.buckets.bucket_objects import Objects
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.redundancy_policies import Policies
+from p2pfs.catalog.pin_notes import PinNotes
+from p2pfs.catalog.pins import MAX_COUNT, Pin
+from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
+from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.config import Config
+from p2pfs.content.ingest import Ingest
+from p2pfs.content.reading.reader import Reader
+from p2pfs.content.stripes.components import StripeStore
+from p2pfs.content.stripes.rules.survival import weakest
+from p2pfs.content.upload import Upload, Uploads
+from p2pfs.disk_health.reports import DiskReports
+from p2pfs.formats.ipld import car
+from p2pfs.formats.ipld.balanced import Block, DagLink
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import SHA2_256, code_of, digest_of
+from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.stripes.status_records import Survival
+from p2pfs.net.handler_session import handles
+from p2pfs.net.server import Session
+from p2pfs.pins import verbs
+from p2pfs.pins.verbs import Imported, ImportedRoot, Receipt, StoreOptions
+from p2pfs.pins.versions import Versions, checked_name
+from p2pfs.protocol import wire
+from p2pfs.protocol.rights import Right, denial_reason
+from p2pfs.transfers.part_reader import PartReader
+from p2pfs.transfers.records import RecordParser, ingest_progress, reading_own_blocks
+from p2pfs.transfers.reuse import Reuse
+from p2pfs.transfers.streams import Streams
+
+MAX_EXPIRES_S = 100 * 366 * 24 * 3600
+
+
+@dataclass
+class StoreHandlers:
+    """Stores what a client streams, and pins it."""
+
+    config: Callable[[], Config]
+    cluster: Cluster
+    objects: Objects
+    stripes: StripeStore
+    uploads: Uploads
+    reader: Reader
+    disk_reports: DiskReports
+    catalog: ReplicatedCatalog
+    streams: Streams
+    policies: Policies
+    versions: Versions
+
+    @handles(verbs.STORE)
+    def store(self, session: Session, options: StoreOptions) -> Receipt:
+        """Build and replicate the DAG, then pin its root."""
+        rights = session.rights_as(options.role)
+        self._check_name(session, options.name)
+        check_retention(rights, options)
+        (self.catalog.check_space if options.pinned else self.uploads.check_disk)()
+        policy = self.policies.requested_policy(options.parity, options.replicas)
+        if policy.is_coded and options.parity and options.pinned:
+            self.policies.require_capacity(policy)
+        last = self.versions.newest(options.name)
+        chunker = last.chunker if last is not None and options.chunker is None else options.chunker
+        upload = self.uploads.open_upload(
+            policy, chunker=chunker, hash=options.hash, is_one_of_many=not options.pinned, dry_run=options.dry_run
+        )
+        with reading_own_blocks(), upload:
+            ingest, reuse = upload.ingest, Reuse(upload, self.stripes.fetcher, self.reader, options.dry_run)
+            parser = RecordParser(
+                session, ingest, self.streams.new_intake(session, ingest), options.sha256, reuse=reuse,
+                reports_links=options.reports_links,
+            )
+            with ingest_progress(session, ingest, parser.progress):
+                self._preload_stripes(last)
+                receipt = self._receive(session, options, rights, upload, parser, reuse)
+        for report in parser.progress():
+            if report.links:
+                session.part(wire.encode_body(report))
+        return receipt
+
+    def _receive(
+        self, session: Session, options: StoreOptions, rights: Right, upload: Upload, parser: RecordParser, reuse: Reuse
+    ) -> Receipt:
+        ingest = upload.ingest
+        with reuse.as_stale():
+            link, sha256 = parser.read()
+            notes = parser.read_notes() if options.notes else None
+            upload.finish()
+            link = link._replace(size=ingest.bytes)  # a directory's size is the total size of its files
+            if parser.is_root_reused and (root := self.reader.entry(link.cid)).type == "file":
+                if root.size != link.size:
+                    raise errors.Malformed(f"{link.cid} declares {root.size} bytes, and its links {link.size}")
+                if options.sha256:
+                    sha256 = self.versions.known_sha256(link.cid) or reuse.sha256(link)
+        receipt = Receipt(
+            link.cid, options.name, link.size, sha256, ingest.blocks, ingest.new_blocks, ingest.new_bytes,
+            ingest.min_replicas, nodes=[], left_out=tuple(parser.left_out), coding=_coding_text(ingest),
+            survives=self._survival(ingest), reused_bytes=reuse.reused_bytes,
+        )
+        if options.dry_run:
+            return receipt
+        if not options.pinned:
+            upload.await_sequel(link.cid)
+            return receipt
+        if notes is None and options.role:  # from a gateway, so no local file's mode is lost
+            notes = PinNotes.unscanned()
+        pin = self.versions.new_pin(link, ingest.blocks, options, sha256)
+        pin = self.versions.with_notes(pin, notes and notes._replace(chunker=ingest.profile.chunker))
+        session.check_awaited()
+        self.versions.commit_pins(upload, [pin], rights)
+        if options.keep is not None:
+            self.versions.prune_versions(pin, options.keep, notes.is_complete if notes else not parser.left_out)
+        nodes = sorted(map(self.cluster.name_of, ingest.nodes))
+        return receipt._replace(nodes=nodes, disk_replicas=self.written_replicas(ingest) or None)
+
+    def _preload_stripes(self, last: Pin | None) -> None:
+        """Make those of the previous version available for reuse, even if the audit has not seen it yet."""
+        if last and last.coding and last.coding.map and self.stripes.here.has_parity:
+            self.stripes.preload(last.coding.map)
+
+    @handles(verbs.IMPORT)
+    def import_car(self, session: Session, options: StoreOptions) -> Imported:
+        """Send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
+        if options.keep is not None or options.expires_s is not None or options.notes:
+            raise errors.UsageError("IMPORT has no options keep, expires_s and notes")
+        self._check_name(session, options.name)
+        self.catalog.check_space()
+        policy = self.policies.requested_policy(options.parity, options.replicas)
+        intake = self.streams.new_intake(session)
+        reader = car.CarReader(functools.partial(intake.read, PartReader(session)))
+        if policy.is_coded and not reader.roots:  # no pin would refer to the stripes
+            policy = Redundancy.of_replicas(policy.replicas)
+        if policy.is_coded and options.parity:
+            self.policies.require_capacity(policy)
+        upload = self.uploads.open_upload(policy, chunker=options.chunker, hash=options.hash, dry_run=options.dry_run)
+        ingest = intake.ingest = upload.ingest
+        with ingest_progress(session, ingest), upload:
+            for cid, data in reader:
+                ingest.check()
+                if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: batch the fsyncs
+                    ingest.add_branches([Block(cid, data)])
+                else:
+                    upload.write_block(cid, data)
+                del data  # the next block may take long to arrive
+            ingest.flush()
+            received = ingest.blocks
+            try:
+                pinned = [self._pin_for_root(upload, root, options) for root in reader.roots]
+            except (errors.NotFound, errors.Unavailable):
+                ingest.keep_unpinned()  # another CAR may bring the rest
+                upload.await_sequel()
+                raise
+            session.check_awaited()
+            self.versions.commit_pins(upload, [pin for pin, _ in pinned], session.rights_as(options.role))
+            if not pinned:
+                upload.await_sequel()
+        return Imported(
+            [row for _, row in pinned], received, ingest.new_blocks, ingest.new_bytes, ingest.min_replicas,
+            _coding_text(ingest), self._survival(ingest),
+        )
+
+    def _pin_for_root(self, upload: Upload, root: CID, options: StoreOptions) -> tuple[Pin, ImportedRoot]:
+        """Raises NotFound if the root's DAG is incomplete, and Malformed if a pin cannot represent its size."""
+        blocks = upload.include(root)
+        entry = self.reader.entry(root)
+        size = entry.size if entry.size is not None else self.reader.leaf_bytes(root)
+        if size > MAX_COUNT:
+            raise errors.Malformed(f"{root} claims to hold {size} bytes, which is impossible")
+        sha256 = None
+        if entry.type == "file" and root.is_leaf and code_of(root.multihash) == SHA2_256:
+            sha256 = digest_of(root.multihash).hex()
+        pin = self.versions.new_pin(DagLink(root, size, size), blocks, options, sha256)
+        return pin, ImportedRoot(root, options.name, entry.size, entry.type, pinned=True)
+
+    def _check_name(self, session: Session, name: str) -> None:
+        """Raise UsageError, or Refused for the name of an object that would be encrypted, because a pin is not."""
+        session.title = checked_name(name)
+        bucket = name.removeprefix(SCHEME).partition("/")[0]
+        if name.startswith(SCHEME) and self.objects.encrypts(bucket):
+            raise errors.Refused(
+                f"the bucket {bucket} takes only encrypted objects, and this would be an unencrypted pin; use an S3 "
+                "client, p2pfs-cli store, or PUT /api/v1/content"
+            )
+
+    def _survival(self, ingest: Ingest) -> Survival | None:
+        """Return what content with parity survives."""
+        if ingest.coding is None or ingest.survival is None:
+            return None
+        # The branches and the map may have fewer copies than the stripes survive: while a member is down, or in a small
+        # cluster, where they get more than [cluster] replicas only from the audit.
+        nodes = max(1, ingest.min_replicas) - 1
+        disks = max(self.written_replicas(ingest) - 1, nodes)
+        return weakest([ingest.survival, Survival(disks, nodes, nodes)])
+
+    def written_replicas(self, ingest: Ingest) -> int:
+        """Return on how many disks the store's replicas are at least, or 0 if only the members count."""
+        wanted = self.config().cluster.replicas
+        if ingest.coding is not None:
+            wanted = min(wanted, ingest.coding.policy.replicas)
+        possible = self.disk_reports.replicas(wanted=wanted)
+        # The store itself may have filled a disk.
+        return 0 if possible is None else max(possible, min(wanted, self.disk_reports.quorum()))
+
+
+def _coding_text(ingest: Ingest) -> str | None:
+    return None if ingest.coding is None else str(ingest.coding)
+
+
+def check_retention(rights: Right, options: StoreOptions) -> None:
+    """Check `keep` and `expires_s` before any content is sent. Raises UsageError, Forbidden."""
+    count, expires_s = options.keep, options.expires_s
+    if not options.pinned and (count, expires_s) != (None, None):
+        raise errors.UsageError("keep and expiry apply only to pins; for objects, set lifecycle rules")
+    if count is not None:
+        if count < 1 or not options.name:
+            raise errors.UsageError(f"keep = {count}: keep must be at least 1, and requires a name")
+        if denial := denial_reason(Right.ADMINISTER, rights):
+            raise errors.Forbidden(f"STORE with keep removes older versions and {denial}")
+    if expires_s is not None and not 0 < expires_s <= MAX_EXPIRES_S:
+        raise errors.UsageError(f"expires_s = {expires_s}: must be a number of seconds, at most 100 years")
