@@ -212,6 +212,11 @@ def test_only_green_names_gevent() -> None:
     assert not violations, "\n".join(violations)
 
 
+def test_every_tls_context_isolates_its_sockets() -> None:
+    makes_context = re.compile(r"(?<!isolated\()ssl\.(create_default_context|SSLContext)\(")
+    assert [path for path in PACKAGE.rglob("*.py") if makes_context.search(path.read_text())] == []
+
+
 @pytest.mark.parametrize("module", ["p2pfs", "p2pfs.client", "p2pfs.cli"])
 def test_importing_loads_no_gevent_and_patches_nothing(module: str) -> None:
     program = (

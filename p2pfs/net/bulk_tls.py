@@ -13,6 +13,8 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from p2pfs.net import tls_sockets
+
 try:
     from p2pfs.net import _bulk_tls
 except ImportError:  # it is compiled on installation, if a C compiler and OpenSSL's headers are available
@@ -94,6 +96,7 @@ def _move(sock: _socket.socket, step: Callable[[memoryview], int], view: memoryv
     except (TimeoutError, BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
         return done
     except OSError as error:
+        tls_sockets.clear_errors()
         raise ConnectionError(error.strerror) from None
     finally:
         sock.settimeout(0.0)

@@ -49,7 +49,9 @@ def trusting(ca_file: File | None) -> ssl.SSLContext:
     """Return a client's context that trusts `ca_file`, or else the system's authorities. Raises OSError."""
     import ssl  # the command line imports this module, and most commands need no TLS
 
-    return ssl.create_default_context(cafile=checked(ca_file) if ca_file else None)
+    from p2pfs.net.tls_sockets import isolated
+
+    return isolated(ssl.create_default_context(cafile=checked(ca_file) if ca_file else None))
 
 
 def load_chain(context: ssl.SSLContext, cert: File, key: File) -> None:

@@ -25,6 +25,7 @@ from typing import Any, NamedTuple, TypeVar
 from p2pfs import errors
 from p2pfs.base.secret_permissions import require_private
 from p2pfs.net.pem import checked, in_memory, load_chain
+from p2pfs.net.tls_sockets import isolated
 from p2pfs.protocol import invitation, rights
 from p2pfs.protocol.rights import Right
 
@@ -79,7 +80,7 @@ C = TypeVar("C", bound=ssl.SSLContext)
 
 
 def _context(kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
-    context = kind(protocol)
+    context = isolated(kind(protocol))
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # a member is identified by its key, not by its address
     context.verify_mode = ssl.CERT_REQUIRED
@@ -174,7 +175,7 @@ def connect(
     except OSError as error:
         if getattr(error, "reason", None) == "TLSV1_UNRECOGNIZED_NAME":
             raise errors.NotFound(f"{address} is not known as {name}") from None
-        # The exception for a close without an alert depends on the Python version.
+        # The exception for a close without an alert depends on the version of OpenSSL.
         is_eof = isinstance(error, ssl.SSLEOFError | ssl.SSLZeroReturnError | ConnectionError)
         kind = errors.TurnedAway if is_eof else errors.Unreachable
         raise kind(

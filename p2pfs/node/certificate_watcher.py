@@ -21,6 +21,7 @@ from p2pfs.config import Config
 from p2pfs.formats.problems import Advice, Problem
 from p2pfs.net.pem import read_file
 from p2pfs.net.tls import load_pem
+from p2pfs.net.tls_sockets import isolated
 from p2pfs.node.gateway_supervisor import GatewaySupervisor
 from p2pfs.worker import Worker
 
@@ -157,7 +158,7 @@ def _check(paths: list[Path], contents: list[bytes]) -> dict[Path, tuple[float, 
     """Return from and until when the certificate is valid, and the CA that lasts longest."""
     if not paths:
         return {}
-    load_pem(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), _joined(contents))
+    load_pem(isolated(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)), _joined(contents))
     found = {paths[0]: x509.load_pem_x509_certificate(contents[0])} | {
         path: max(x509.load_pem_x509_certificates(pem), key=lambda it: it.not_valid_after_utc)
         for path, pem in zip(paths[2:], contents[2:], strict=True)

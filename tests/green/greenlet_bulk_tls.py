@@ -226,8 +226,26 @@ def test_damaged_ciphertext_breaks_the_connection(connect, threads, monkeypatch,
 
 def test_a_broken_connection_is_closed_with_the_reason(link, threads):
     link.feed(link.records(BODY)[1:])
-    assert "bad record mac" in str(receive(Stream(link.sock, "peer", threads=threads)))
+    reason = str(receive(Stream(link.sock, "peer", threads=threads)))
+    assert "record" in reason.partition(" broke: ")[2], "OpenSSL's words differ with its version"
     assert link.sock.fileno() == -1
+
+
+def test_a_broken_pipe_breaks_no_other_connection_of_the_hub(connect):
+    with connect() as broken, connect() as other:
+        socket.socket.shutdown(broken.sock, socket.SHUT_WR)
+        with pytest.raises(OSError, match=r"Broken pipe|EOF"):
+            broken.sock.send(b"x")
+        with pytest.raises(ssl.SSLWantReadError):
+            other.sock.recv(1)
+
+
+def test_a_broken_pipe_breaks_no_other_connection_of_a_thread(connect, threads):
+    with connect() as broken, connect() as other:
+        socket.socket.shutdown(broken.sock, socket.SHUT_WR)
+        with pytest.raises(ConnectionError):
+            threads.pool.run(threads.transport(broken.sock).send, [BODY], LONG_S)
+        assert threads.pool.run(threads.transport(other.sock).receive, memoryview(bytearray(1)), 0.0) == 0
 
 
 @pytest.mark.parametrize("ending", ["between records", "within a record", "close_notify"])

@@ -11,7 +11,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from p2pfs import errors
@@ -19,6 +19,7 @@ from p2pfs.access import https_trust
 from p2pfs.access.https_trust import fingerprint
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.share import URL_PATTERN
+from p2pfs.net.tls_sockets import isolated
 from p2pfs.shares import share_links, share_transfer
 from p2pfs.shares.share_transfer import Batch, Head
 
@@ -252,7 +253,7 @@ class LinkConnection(http.client.HTTPSConnection):
     """Trusts the system's authorities, and the one with the link's fingerprint."""
 
     def __init__(self, host: str, port: int, ca_fingerprint: str) -> None:
-        self._trust, self._missing = ssl.create_default_context(), ca_fingerprint
+        self._trust, self._missing = isolated(ssl.create_default_context()), ca_fingerprint
         super().__init__(host, port, context=self._trust)
 
     def connect(self) -> None:
@@ -266,11 +267,10 @@ class LinkConnection(http.client.HTTPSConnection):
 
     def _chain(self) -> list[bytes]:
         """Return the certificates that the server presents, unverified. Nothing is sent on this connection."""
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context = isolated(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         with (
             socket.create_connection((self.host, self.port), self.timeout) as plain,
             context.wrap_socket(plain, server_hostname=self.host) as sock,
         ):
-            session: Any = vars(sock)["_sslobj"]  # the method is public from Python 3.13 on
-            return [ssl.PEM_cert_to_DER_cert(it.public_bytes()) for it in session.get_unverified_chain() or ()]
+            return list(sock.get_unverified_chain())

@@ -41,6 +41,7 @@ from p2pfs.net.pacing.hold_timeout import HoldTimeout
 from p2pfs.net.pacing.sending import PacedSender
 from p2pfs.net.pacing.spool import Backlog
 from p2pfs.net.socket_sink import SocketSink, limit_unsent
+from p2pfs.net.tls_sockets import isolated
 from p2pfs.shares import share_links
 
 log = logging.getLogger(__name__)
@@ -492,4 +493,4 @@ def _date(at_s: int) -> str:
 
 def tls_context() -> ssl.SSLContext:
     """Return a server TLS context. The caller still has to load the certificate."""
-    return ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    return isolated(ssl.create_default_context(ssl.Purpose.CLIENT_AUTH))

@@ -21,6 +21,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from xml.etree.ElementTree import Element
 
 from p2pfs import errors
+from p2pfs.net.tls_sockets import isolated
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.s3_formats.xml_documents import MAX_BYTES, read, value_at
 
@@ -120,7 +121,8 @@ class Server:
         if self.region and not REGION.fullmatch(self.region):
             raise errors.UsageError("a region has up to 64 letters, digits and . _ -")
         try:
-            self._tls = ssl.create_default_context(cadata=credentials.get("ca")) if self._scheme == "https" else None
+            is_secure = self._scheme == "https"
+            self._tls = isolated(ssl.create_default_context(cadata=credentials.get("ca"))) if is_secure else None
         except (ssl.SSLError, TypeError, ValueError):
             raise errors.UsageError("the CA bundle has no valid certificate in PEM format") from None
         self._sign = _signer(access_key, secret_key)
