@@ -1,10 +1,10 @@
 # Everything runs in .venv, which is made on demand and renewed when setup.cfg or setup.py changes.
-# Another interpreter: make PYTHON=/path/to/python3.13 venv
+# Another interpreter: make PYTHON=/path/to/python3.15 venv
 
-# The first that is 3.11 or newer; looked up only when .venv has to be made.
-PYTHON = $(shell for python in python3 python3.14 python3.13 python3.12 python3.11; do \
+# The first that is 3.15 or newer; looked up only when .venv has to be made.
+PYTHON = $(shell for python in python3 python3.15; do \
 	command -v $$python >/dev/null 2>&1 && \
-	$$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo $$python && break; done)
+	$$python -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null && echo $$python && break; done)
 BIN = .venv/bin
 READY = .venv/.ready
 # The programs that devtools/check/install.py keeps out of the system.
@@ -17,7 +17,7 @@ help:  ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-12s %s\n", $$1, $$2}' Makefile
 
 $(READY): setup.cfg setup.py
-	@python="$(PYTHON)"; test -n "$$python" || { echo 'Python 3.11 or newer is needed; make PYTHON=/path/to/it' >&2; exit 1; }; \
+	@python="$(PYTHON)"; test -n "$$python" || { echo 'Python 3.15 or newer is needed; make PYTHON=/path/to/it' >&2; exit 1; }; \
 	$$python -c 'import ensurepip' 2>/dev/null || { echo "$$python cannot make a venv; on Debian, run: apt install python3-venv" >&2; exit 1; }; \
 	echo "making .venv with $$python"; $$python -m venv --clear .venv
 	$(BIN)/pip install --quiet --disable-pip-version-check --editable '.[test,lint]'

@@ -42,9 +42,7 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def source(kind: str, python: Path, folder: Path) -> str:
     """Build the given kind of distribution and return the argument for `pip install`."""
-    if kind == "git, old pip":
-        run(python, "-m", "pip", "install", "-q", "pip==22.3.1", folder=folder)  # bundled with Python 3.11.2
-    if kind.startswith("git"):
+    if kind == "git":
         return f"git+file://{ROOT}"
     if kind == "wheel":
         run(python, "-m", "pip", "wheel", "-q", "--no-deps", "-w", folder, ROOT, folder=folder)
@@ -54,10 +52,7 @@ def source(kind: str, python: Path, folder: Path) -> str:
     return str(next(folder.glob("*.tar.gz")))
 
 
-@pytest.mark.parametrize("kind", [
-    "wheel", "sdist", "git",
-    pytest.param("git, old pip", marks=pytest.mark.skipif(sys.version_info >= (3, 12), reason="has a newer pip")),
-])
+@pytest.mark.parametrize("kind", ["wheel", "sdist", "git"])
 def test_a_node_starts_stores_and_gets(kind: str, python: Path, tmp_path: Path) -> None:
     requirement = source(kind, python, tmp_path)
     run(python, "-m", "pip", "install", "-q", "--no-deps", "--force-reinstall", requirement, folder=tmp_path)

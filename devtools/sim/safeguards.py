@@ -40,7 +40,7 @@ class Safeguard(NamedTuple):
 
 def _functions(scope: CodeType) -> Iterator[CodeType]:
     for code in (it for it in scope.co_consts if isinstance(it, CodeType) and "<" not in it.co_name):
-        if code.co_name != "__annotate__":  # Python 3.14 compiles annotations into functions
+        if code.co_name != "__annotate__":  # Python compiles annotations into functions
             yield from [code] if code.co_flags & inspect.CO_OPTIMIZED else _functions(code)
 
 

@@ -7,7 +7,7 @@
    stores its wrapper as the object's application data. If CPython uses another copy of OpenSSL, or stops doing that,
    no connection is found, and the Python version is used.
 */
-#define Py_LIMITED_API 0x030B0000
+#define Py_LIMITED_API 0x030F0000
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 

@@ -42,7 +42,7 @@ def test_greenlet_exception_is_logged_counted_and_reported(caplog: pytest.LogCap
         group.spawn("broken", lambda: 1 // 0)
         assert group.join(30)
     assert "greenlet test/broken failed" in caplog.text
-    assert reported == ["broken: integer division or modulo by zero"]
+    assert reported == ["broken: division by zero"]
     assert metrics.GREENLET_FAILURES.value == before + 1
 
 

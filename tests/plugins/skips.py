@@ -19,7 +19,6 @@ ALLOWED = {
     "clients are plain processes": "it runs without --greenlets",
     "`ssl` cannot ask for new keys, and the extension was not built": "the same case runs with the extension",
     "no older copy differs": "a file that never changes cannot be rolled back",
-    "has a newer pip": "the old pip does not run on Python 3.12",
 }
 """The reason that a skip gives, and why nothing is lost. A missing program or a failed download never belongs here."""
 

@@ -125,7 +125,7 @@ def test_rate_limited_client_retries(
 ) -> None:
     """HANDSHAKES_PER_S is shared by all clients at an address, and a loop of commands there must not see errors.
 
-    Early versions of Python 3.11 set the option by default, which changes the exception for a closed connection.
+    The option changes the exception for a closed connection.
     """
     from_dir = tls.client_context_from_dir
 

@@ -129,7 +129,7 @@ class Watchdog:
 
 
 def _start(job: Callable[[], None], name: str) -> bool:
-    """Run a job in a new thread, if there is one to be had. Python 3.12 starts none in an `atexit` handler."""
+    """Run a job in a new thread, if there is one to be had."""
     try:
         threading.Thread(target=job, name=name, daemon=True).start()
     except RuntimeError:

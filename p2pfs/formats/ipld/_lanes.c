@@ -3,7 +3,7 @@
    Only the compression functions are here (FIPS 180-4, 6.2.2; RFC 1321, 3.4). `multibuffer_hashes.py` keeps the
    states, pads the inputs, and decides when lanes are worth using. The import fails without AVX2.
 */
-#define Py_LIMITED_API 0x030B0000
+#define Py_LIMITED_API 0x030F0000
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 

@@ -8,7 +8,7 @@
    It requires x86 with the SHA extensions. Elsewhere the import fails, and `multibuffer_hashes.py` falls back to hashlib.
    One object is for one thread at a time.
 */
-#define Py_LIMITED_API 0x030B0000
+#define Py_LIMITED_API 0x030F0000
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 
@@ -338,19 +338,13 @@ static PyObject *get_size(PyObject *Py_UNUSED(self), void *size)
     return PyLong_FromSize_t((size_t)size);
 }
 
-/* hashlib calls the first argument `string` before Python 3.13, and `data` since. */
 static PyObject *new(PyTypeObject *type, PyObject *arguments, PyObject *named)
 {
-    static char *names[] = {"data", "usedforsecurity", "string", NULL};
-    PyObject *data = NULL, *string = NULL, *done = NULL;
+    static char *names[] = {"data", "usedforsecurity", NULL};
+    PyObject *data = NULL, *done = NULL;
     int is_for_security; /* SHA-256 is allowed either way */
-    if (!PyArg_ParseTupleAndKeywords(arguments, named, "|O$pO:sha256", names, &data, &is_for_security, &string))
+    if (!PyArg_ParseTupleAndKeywords(arguments, named, "|O$p:sha256", names, &data, &is_for_security))
         return NULL;
-    if (data && string) {
-        PyErr_SetString(PyExc_TypeError, "sha256() takes 'data' or 'string', not both");
-        return NULL;
-    }
-    data = data ? data : string;
     Sha256 *self = allocate(type);
     if (self) {
         memcpy(self->state, START, sizeof START);

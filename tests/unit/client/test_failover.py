@@ -236,13 +236,13 @@ def test_a_slow_node_is_awaited_and_a_silent_one_is_left(world, monkeypatch):
 def test_a_client_that_can_start_no_thread_works_and_goes_on(world, monkeypatch):
     first, second, start = world.node(), world.node(), threading.Thread.start
 
-    def start_unless_exiting(thread):  # as in an `atexit` handler of Python 3.12
+    def refusing_start(thread):  # as at the limit of processes
         if threading.current_thread() is threading.main_thread():
-            raise RuntimeError("can't create new thread at interpreter shutdown")
+            raise RuntimeError("can't start new thread")
         start(thread)
 
     with monkeypatch.context() as patch:
-        patch.setattr(threading.Thread, "start", start_unless_exiting)
+        patch.setattr(threading.Thread, "start", refusing_start)
         assert (client := world.client(first)).stat("file").size == len(DATA)
         first.crash()
         assert client.stat("file").size == len(DATA) and client.address == second.address

@@ -107,9 +107,8 @@ def test_a_child_that_was_forked_while_a_thread_hashed_can_hash():
             is_over.set()
 
 
-@pytest.mark.parametrize("named", [{"data": b"abc"}, {"string": b"abc"}, {"data": b"abc", "usedforsecurity": False}])
+@pytest.mark.parametrize("named", [{"data": b"abc"}, {"data": b"abc", "usedforsecurity": False}])
 def test_arguments_by_the_names_that_hashlib_has(named):
-    """The argument is called `string` before Python 3.13, and `data` since."""
     assert sha256(**named).digest() == hashlib.sha256(b"abc").digest()
 
 
