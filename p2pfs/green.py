@@ -23,7 +23,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, NamedTuple, ParamSpec, TypeAlias, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import gevent
 import gevent.event
@@ -39,12 +39,10 @@ from p2pfs import errors, metrics
 
 log = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 Event = gevent.event.Event
 Semaphore = gevent.lock.BoundedSemaphore
-Greenlet: TypeAlias = "gevent.Greenlet[Any, Any]"
+type Greenlet = gevent.Greenlet[Any, Any]
 GreenletExit = gevent.GreenletExit
 sleep = gevent.sleep
 wait = gevent.wait
@@ -137,7 +135,7 @@ class Idle(NamedTuple):
     max_s: float = IDLE_S
 
 
-Pause: TypeAlias = float | Idle
+type Pause = float | Idle
 
 
 class Group:
@@ -369,7 +367,7 @@ class NativePool:
         while self._serving < min(self._callers, self._size) and not self._is_short:
             self._start_thread()
 
-    def run(self, fn: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run[**P, T](self, fn: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run `fn` in a native thread, blocking only the calling greenlet. Raises what `fn` raises.
 
         If all threads are busy, the caller waits, which provides backpressure. A caller that is killed exits only after
@@ -434,7 +432,7 @@ class NativePool:
         self._wakeup.close()
 
 
-def run_once(name: str, fn: Callable[[], T]) -> T:
+def run_once[T](name: str, fn: Callable[[], T]) -> T:
     """Run `fn` in a new native thread. Use it for rare calls that may block on a disk."""
     pool = NativePool(name, 1)
     try:
@@ -486,7 +484,7 @@ class _Job:
         return self._value
 
 
-def race(
+def race[T](
     group: Group, name: str, runners: Iterator[Callable[[], T] | None], hedge_s: Callable[[], float], total_s: float
 ) -> T:
     """Run hedged attempts and return the first result. The next runner starts when one fails or is slow.
@@ -534,7 +532,7 @@ def race(
         kill_all(running)
 
 
-def _attempt(name: str, runner: Callable[[], T], results: gevent.queue.Queue[tuple[bool, Any]]) -> None:
+def _attempt[T](name: str, runner: Callable[[], T], results: gevent.queue.Queue[tuple[bool, Any]]) -> None:
     try:
         results.put((True, runner()))
     except errors.P2pfsError as error:

@@ -65,7 +65,7 @@ class MockProvider(ThreadingHTTPServer):
         claims = {"iss": self.url, "aud": "s3", "sub": "ann", "iat": 0, "exp": 600, **claims}
         claims |= {it: int(time.time()) + claims[it] for it in ("iat", "nbf", "exp") if isinstance(claims.get(it), int)}
         payload = json.dumps({name: value for name, value in claims.items() if value is not None}).encode()
-        signer = jwt.Key.load(private_key(key), key[:5])
+        signer = jwt.Key.load(private_key(key), (header or {}).get("alg", key[:5]))
         return jwt.PyJWS().encode(payload, signer, headers={"kid": key} if header is None else header)
 
     def authorize(self, url: str, **claims: Any) -> dict[str, str]:

@@ -13,12 +13,11 @@ import hashlib
 import random
 import zlib
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import quote
 
 from awscrt import checksums
 
-T = TypeVar("T")
 BUCKET = "<bucket>"
 KEYS = ("a", "b.txt", "dir/one", "dir/two", "dir/sub/three", "x y+ü&%")
 FOLDER = "empty/"
@@ -303,10 +302,10 @@ class _Generator:
     def _chance(self, share: float) -> bool:
         return self.random.random() < share
 
-    def _one(self, *choices: T) -> T:
+    def _one[T](self, *choices: T) -> T:
         return self.random.choice(choices)
 
-    def _value(self, good: list[T], bad: list[T]) -> T:
+    def _value[T](self, good: list[T], bad: list[T]) -> T:
         is_bad = self._chance(BAD_SHARE)
         self._is_invalid |= is_bad
         return self.random.choice(bad if is_bad else good)

@@ -63,7 +63,7 @@ def start(seed: int, variant: Variant, is_logged: bool = False) -> Run:
     return Run(play, seed, is_logged)
 
 
-def run_seeds(seeds: Iterator[int], jobs: int, variant: Variant) -> Generator[tuple[int, Outcome], None, None]:
+def run_seeds(seeds: Iterator[int], jobs: int, variant: Variant) -> Generator[tuple[int, Outcome]]:
     """Yield the outcomes as they come."""
     runs = list[Run]()
     try:

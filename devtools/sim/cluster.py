@@ -10,7 +10,6 @@ import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import gevent
 
@@ -27,7 +26,6 @@ from p2pfs.ledger.raft.voter_selection import target_voter_count
 
 log = logging.getLogger("sim")
 
-T = TypeVar("T")
 
 MINUTE_S, HOUR_S, DAY_S = 60.0, 3600.0, 86400.0
 POLL_S, MAX_POLLED_S = 1.0, 300.0
@@ -43,7 +41,7 @@ def pass_time(seconds: float) -> None:
     gc.collect()
 
 
-def until(condition: Callable[[], T], what: str, seconds: float = 60.0) -> T:
+def until[T](condition: Callable[[], T], what: str, seconds: float = 60.0) -> T:
     """Return the condition's value once it is true. An error of p2pfs counts as false. Ends the run after `seconds`.
 
     Of more than five minutes, most pass in jumps.

@@ -12,14 +12,12 @@ import heapq
 import itertools
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import gevent
 import gevent.hub
 
 from devtools.sim.delays import DELAYS
-
-T = TypeVar("T")
 
 TICK_S = 2e-6
 """What each callback takes, so that a loop around `sleep(0)` lets time pass."""
@@ -246,7 +244,7 @@ class Signal:
             timer.fire_now()
 
 
-def wait_for(signals: list[Signal], condition: Callable[[], T], timeout_s: float | None = None) -> T:
+def wait_for[T](signals: list[Signal], condition: Callable[[], T], timeout_s: float | None = None) -> T:
     """Return the condition's value once it is true, or after the timeout."""
     deadline = LOOP.now() + (1e12 if timeout_s is None else timeout_s)
     while not (value := condition()) and (left_s := deadline - LOOP.now()) > 0:
@@ -263,7 +261,7 @@ def wait_for(signals: list[Signal], condition: Callable[[], T], timeout_s: float
     return value
 
 
-def in_background(call: Callable[[], T], process: Process | None = None) -> Callable[[], T]:
+def in_background[T](call: Callable[[], T], process: Process | None = None) -> Callable[[], T]:
     """Begin a call, by default in a process of its own. Return a function that waits for its result."""
     def run() -> None:
         results.append(call())

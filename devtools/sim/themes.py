@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from devtools.sim.machines import LARGE, MIB
-
-T = TypeVar("T")
 
 
 class Layout(NamedTuple):
@@ -74,12 +72,12 @@ class Theme(NamedTuple):
         return layout._replace(has_parity=layout.has_parity or (can_code and rng.random() < 0.5))
 
 
-def choose(weights: Mapping[T, int], rng: random.Random) -> T:
+def choose[T](weights: Mapping[T, int], rng: random.Random) -> T:
     """Return a random key."""
     return rng.choices([*weights], [*weights.values()])[0]
 
 
-def some_of(weights: Mapping[T, int], rng: random.Random) -> dict[T, int]:
+def some_of[T](weights: Mapping[T, int], rng: random.Random) -> dict[T, int]:
     """Keep the first key and a random part of the others (Groce et al., "Swarm Testing", 2012), or all of a few."""
     is_few = len(weights) <= 4
     return {it: weights[it] for number, it in enumerate(weights) if is_few or not number or rng.random() < 0.65}

@@ -10,7 +10,6 @@ import os
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.admin import verbs
@@ -197,7 +196,6 @@ def _result(counts: dict[str, int], incomplete: str = "") -> DiskRecovery:
 # --- reading the disks ---------------------------------------------------------------------------------
 # Reads verified blocks from the disks, or the data directory, of another node. It never writes to them.
 
-T = TypeVar("T")
 
 TIMEOUT_S = 60.0
 """Long enough for a failing disk to give up on a sector."""
@@ -271,7 +269,7 @@ class ForeignDisks:
                 with open(os.path.join(self.scratch, layout.block_name(block)), "wb") as file:
                     file.write(data)
 
-    def _run(self, call: Callable[[], T]) -> T:
+    def _run[T](self, call: Callable[[], T]) -> T:
         try:
             return self._queue.submit(call).result()
         except DiskStalled:

@@ -7,19 +7,17 @@ import contextlib
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from p2pfs import errors, green
 
-Q = TypeVar("Q")
-A = TypeVar("A")
 SLOW_BATCH_S, MAX_LINGER_S = 0.01, 0.02
 LINGER_SHARE = 0.25
 """After a batch that took longer than a seek, the next one waits for its callers for this share of that time."""
 
 
 @dataclass(eq=False)
-class _Request(Generic[Q, A]):
+class _Request[Q, A]:
     """A request that is waiting for its result."""
 
     item: Q
@@ -27,7 +25,7 @@ class _Request(Generic[Q, A]):
     result: A | errors.P2pfsError | None = None
 
 
-class Batcher(Generic[Q, A]):
+class Batcher[Q, A]:
     """Batches requests: those that arrive while other batches are in flight form the next batch.
 
     Batches therefore grow with the load, and a lone caller never waits for one to fill. The queue is bounded by the

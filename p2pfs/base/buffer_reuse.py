@@ -6,15 +6,13 @@ import collections
 import contextlib
 import threading
 import weakref
-from typing import Any, Generic, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 RELEASE_S = 30.0
 """The interval for `release_unused`."""
 
 
-class Spares(Generic[T]):
+class Spares[T]:
     """Up to `most` buffers that nothing uses. Thread-safe."""
 
     def __init__(self, most: int | None = None) -> None:

@@ -9,11 +9,10 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, MutableMapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from p2pfs import errors
 
-T = TypeVar("T")
 KnownKeys = Mapping[str, Collection[str]]
 """The valid keys of each section. `cluster NAME` matches [cluster work], [cluster home] and so on."""
 
@@ -187,7 +186,7 @@ def trim_variable_names(environ: MutableMapping[str, str]) -> None:
             environ.setdefault(trimmed, environ.pop(name))
 
 
-def read_value(text: str, parse: Callable[[str], T]) -> T:
+def read_value[T](text: str, parse: Callable[[str], T]) -> T:
     """Parse a value as written or, failing that, without surrounding quotes. Raises what `parse` raises."""
     text = text.strip().strip(PADDING)
     try:

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import TYPE_CHECKING, Self
 
 if TYPE_CHECKING:
     from concurrent.futures import Future, ThreadPoolExecutor
-
-T = TypeVar("T")
 
 
 class ThreadPool:
@@ -18,7 +16,7 @@ class ThreadPool:
         self._threads, self._name = threads, name
         self._pool: ThreadPoolExecutor | None = None
 
-    def submit(self, job: Callable[[], T]) -> Future[T]:
+    def submit[T](self, job: Callable[[], T]) -> Future[T]:
         """Start a job. If Python takes no more, run it here, and raise its error at once."""
         from concurrent import futures  # slow to load
 

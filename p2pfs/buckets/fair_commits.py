@@ -9,7 +9,7 @@ from __future__ import annotations
 import collections
 import contextlib
 from collections.abc import Callable, Iterator
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from p2pfs import errors
 from p2pfs.ledger.rows import CLAIMED, NEWCOMER, TOO_LARGE, RowKey, Turn, Txn
@@ -19,7 +19,6 @@ MAX_WAIT_S = 20.0
 FIRST_PAUSE_S = 0.005
 MAX_PAUSE_S = 0.2
 
-T = TypeVar("T")
 Submit = Callable[[Txn], int | RowKey]
 """Commits a transaction, and returns its sequence number or why it was rejected."""
 
@@ -47,7 +46,7 @@ class Turns:
         self._random = random
         self._queues: dict[RowKey, collections.deque[Event]] = {}
 
-    def commit(self, subject: RowKey, plan: Callable[[], tuple[Txn, T]], submit: Submit) -> T:
+    def commit[T](self, subject: RowKey, plan: Callable[[], tuple[Txn, T]], submit: Submit) -> T:
         """Commit the transaction that `plan` makes from the current rows, and return the result that comes with it.
 
         `subject` is the row of the object or bucket. `plan` runs again after each conflict; it may raise, or return a
@@ -76,7 +75,7 @@ class Turns:
             else:
                 del self._queues[subject]
 
-    def _compete(self, subject: RowKey, plan: Callable[[], tuple[Txn, T]], submit: Submit, began_s: float) -> T:
+    def _compete[T](self, subject: RowKey, plan: Callable[[], tuple[Txn, T]], submit: Submit, began_s: float) -> T:
         writer, has_claim, pause_s = 1 + int(self._random() * 2**52), False, FIRST_PAUSE_S
         try:
             while True:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Callable, Iterator, Sequence
-from typing import TypeVar
 
 from p2pfs.ledger.rows import prefix_end
 
@@ -13,8 +12,6 @@ MAX_WORK = 20_000
 LOOKUP_WORK = 10
 MAX_BATCH = 500
 PAGE_BYTES = 512 * 1024
-
-Item = TypeVar("Item")
 
 
 def fold(text: str) -> str:
@@ -44,7 +41,7 @@ def subfolder_of(name: str, delimiter: str, offset: int) -> str:
     return "" if end < 0 else name[: end + len(delimiter)]
 
 
-def walk(
+def walk[Item](
     read: Callable[[str, int], Sequence[Item]], name_of: Callable[[Item], str], batch_size: Callable[[int], int],
     *, prefix: str, start: str, delimiter: str, offset: int,
 ) -> Iterator[tuple[str, Item | None]]:

@@ -10,7 +10,7 @@ import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import NamedTuple, ParamSpec, TypeVar
+from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
 from p2pfs.base.rate_limit import pause_after
@@ -31,8 +31,6 @@ from p2pfs.worker import Worker
 
 log = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 PUSH_S = 10.0
 STRAGGLER_S = 1.0
@@ -136,7 +134,7 @@ class ReplicatedCatalog(Worker):
         finally:
             self._thread.close()
 
-    def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run[**P, T](self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run `job` in the catalog's thread. If the database is damaged, it is rebuilt and the job is retried."""
         before = self.catalog.quarantined
         try:
@@ -148,7 +146,7 @@ class ReplicatedCatalog(Worker):
                 self.changes.notify()
                 self._on_rebuilt()
 
-    def _run(self, job: Callable[[], T]) -> T:
+    def _run[T](self, job: Callable[[], T]) -> T:
         catalog = self.catalog
         if not catalog.is_damaged:
             try:

@@ -12,12 +12,10 @@ import os
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from p2pfs.disks.reserved_space import Reserve
 from p2pfs.disks.sqlite_files import shrink
 
-T = TypeVar("T")
 RESERVE_PAGES = 128
 """The number of free pages to keep in the database, and of WAL pages to fill before the WAL is reused."""
 RESERVE_BYTES = 2 * 1024 * 1024
@@ -38,7 +36,7 @@ def reserve_space(db: sqlite3.Connection, path: Path) -> None:
             _reserve(path).fill()
 
 
-def with_reserve(path: Path, write: Callable[[], T]) -> T:
+def with_reserve[T](path: Path, write: Callable[[], T]) -> T:
     """Call `write`, and while SQLite finds the disk full, again with more of the reserve file."""
     return _reserve(path).lend_to(write, lambda it: getattr(it.__cause__, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL)
 

@@ -8,7 +8,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors, units
 from p2pfs.cli.output import Output, mentions, silence_stdout, without_secrets
@@ -17,7 +17,6 @@ from p2pfs.formats.crypt import without_key
 if TYPE_CHECKING:
     from p2pfs.client import Client
 
-T = TypeVar("T")
 MAX_REF_CHARS = 256 * 1024
 ABOUT_ONE_NODE = "disk", "doctor", "top"
 """These commands combine a node's status with requests about that node, so all of theirs stay there."""
@@ -38,7 +37,7 @@ class Invocation:
         self._start_s = time.monotonic()
         self._client: Client | None = None
 
-    def _parse_option(self, option: str, parse: Callable[[str], T]) -> T | None:
+    def _parse_option[T](self, option: str, parse: Callable[[str], T]) -> T | None:
         text = self.options[option]
         try:
             return None if text is None else parse(text)

@@ -11,7 +11,7 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.base.terminal import message, printable
@@ -19,7 +19,6 @@ from p2pfs.base.terminal import message, printable
 if TYPE_CHECKING:
     from p2pfs.protocol.verbs import Progress
 
-Report = TypeVar("Report")
 
 PROGRESS_AFTER_S = 0.5
 """Operations that finish sooner show no progress bar."""
@@ -134,7 +133,7 @@ class Output:
             bar.close()
 
     @contextlib.contextmanager
-    def steps(self, to_step: Callable[[Report], ProgressStep]) -> Iterator[Callable[[Report], None] | None]:
+    def steps[Report](self, to_step: Callable[[Report], ProgressStep]) -> Iterator[Callable[[Report], None] | None]:
         """Yield a callback that draws one bar for each label in turn, or None with --quiet.
 
         If the progress stands still, it says what the work waits for, also without a terminal.

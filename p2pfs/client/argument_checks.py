@@ -14,12 +14,11 @@ import re
 import types
 import typing
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID
 
-C = TypeVar("C", bound=type[Any])
 Ref = str | CID | os.PathLike[str]
 
 _TYPE_NAMES = {
@@ -29,7 +28,7 @@ _TYPE_NAMES = {
 }
 
 
-def checks_arguments(cls: C) -> C:
+def checks_arguments[C: type[Any]](cls: C) -> C:
     """Decorate a class so that its public methods check the types of their arguments."""
     for name, method in list(vars(cls).items()):
         if isinstance(method, types.FunctionType) and (name == "__init__" or not name.startswith("_")):
@@ -60,8 +59,7 @@ def _allowed_types(method: types.FunctionType) -> dict[str, list[Any]]:
 
 
 def _union_members(hint: Any) -> tuple[Any, ...]:
-    is_union = isinstance(hint, types.UnionType) or typing.get_origin(hint) is typing.Union
-    return typing.get_args(hint) if is_union else (hint,)
+    return typing.get_args(hint) if isinstance(hint, types.UnionType) else (hint,)
 
 
 def _check(method: types.FunctionType, name: str, value: Any, allowed: list[Any]) -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator
+from itertools import batched
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats import delta
@@ -19,7 +19,7 @@ from p2pfs.protocol.verbs import MAX_PART
 def missing(calls: Calls, deadline: Deadline, cids: Iterable[CID], is_deep: bool = False) -> set[CID]:
     """Return the blocks that the cluster lacks."""
     result = set[CID]()
-    for batch in batched(dict.fromkeys(cids), MAX_ASKED):
+    for batch in map(list, batched(dict.fromkeys(cids), MAX_ASKED)):
         numbers = set(calls.call(deadline, MISSING, Asked(batch, is_deep)).numbers)
         result.update(cid for number, cid in enumerate(batch) if number in numbers)
     return result

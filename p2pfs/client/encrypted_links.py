@@ -93,7 +93,7 @@ class EncryptedRef:
             return info._replace(entries=sum(depth == 0 and row.kind != "leave" for depth, row in self.rows_inside()))
         return info
 
-    def ls(self, recursive: bool = False) -> Generator[Entry, None, None]:
+    def ls(self, recursive: bool = False) -> Generator[Entry]:
         """Yield the entries of a directory. Raises UsageError if the link does not refer to a directory."""
         self._resolve_as("directory", ", not a directory")
         path: list[str] = []

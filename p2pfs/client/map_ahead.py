@@ -6,18 +6,15 @@ import collections
 import itertools
 import os
 from collections.abc import Callable, Generator, Iterable
-from typing import TypeVar
 
 from p2pfs.base.thread_pool import ThreadPool
-
-T = TypeVar("T")
 
 THREADS = min(4, os.cpu_count() or 1)
 MAX_BUFFERED = 2
 """Finished results that may be buffered, in addition to the running jobs."""
 
 
-def map_ahead(jobs: Iterable[Callable[[], T]], threads: int = THREADS) -> Generator[T, None, None]:
+def map_ahead[T](jobs: Iterable[Callable[[], T]], threads: int = THREADS) -> Generator[T]:
     """Yield the jobs' results in order. With the one just yielded, threads + MAX_BUFFERED are under way at most.
 
     A single job needs no thread. Closing the iterator early waits only for the running jobs.

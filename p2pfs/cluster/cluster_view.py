@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 from p2pfs import errors, green, metrics
 from p2pfs.cluster.peer_client import PeerClient
@@ -30,7 +29,6 @@ QUERY_TIMEOUT_S = 2.0
 CATCH_UP_S = 24 * 3600.0
 """A member that goes away within this time after the loss of another gives up its shards until it returns."""
 
-T = TypeVar("T")
 
 checked_life: ContextVar[int] = ContextVar("checked_life")
 """While a greenlet commits an upload: the `Cluster.life` in which it last checked the upload's blocks."""
@@ -65,7 +63,7 @@ class DiskLosses:
 
 
 @dataclass
-class PeerResponses(Generic[T]):
+class PeerResponses[T]:
     """What `Cluster.ask_peers` got. Each member that was asked is in one of the two, by ID."""
 
     results: dict[str, T]
@@ -308,7 +306,7 @@ class Cluster:
             self.peers.get(member) for member in self.members() if self.is_reachable(member) and member.id != self.id
         ]
 
-    def ask_peers(
+    def ask_peers[T](
         self, ask: Callable[[PeerClient], T], timeout_s: float, ids: Iterable[str] | None = None
     ) -> PeerResponses[T]:
         """Call `ask` concurrently for these members, or all live peers. Calls that outlast `timeout_s` are killed."""
@@ -330,7 +328,7 @@ class Cluster:
             group.join(timeout_s)
         return responses
 
-    def query_peers(self, verb: Verb[None, T], ids: Iterable[str] | None = None) -> PeerResponses[T]:
+    def query_peers[T](self, verb: Verb[None, T], ids: Iterable[str] | None = None) -> PeerResponses[T]:
         """Use `ask_peers` for a quick request. Waits at most QUERY_TIMEOUT_S."""
         wait_s = QUERY_TIMEOUT_S
         return self.ask_peers(

@@ -22,12 +22,9 @@ import collections
 import math
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.net.client_connection import Connection
-
-T = TypeVar("T")
 
 MAX_IDLE_S = 120.0
 """Connections that were idle for longer are not reused, because the peer closes them after 300 s."""
@@ -61,7 +58,7 @@ class ConnectionPool:
         self._generation = 0
         """Number of calls to `retire`. Connections from before the last call are not reused."""
 
-    def use(self, use: Callable[[Connection, bool], T], wait_s: float, is_fresh: bool = False) -> T:
+    def use[T](self, use: Callable[[Connection, bool], T], wait_s: float, is_fresh: bool = False) -> T:
         """Call `use(connection, is_reused)` with exclusive use of a connection.
 
         `is_fresh` forces a new connection, for when the pooled ones turned out to be dead. Raises DeadlinePassed if

@@ -11,7 +11,7 @@ import math
 import secrets
 import time
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
 from p2pfs.base.batcher import Batcher
@@ -44,7 +44,6 @@ from p2pfs.protocol.block_verbs import (
 from p2pfs.protocol.hello import HELLO, Greeting, Hello
 from p2pfs.protocol.verbs import Verb
 
-T = TypeVar("T")
 SmallBlock = tuple[CID, bytes | memoryview]
 Connect = Callable[[str, str | None, float], Connection]
 """Opens a connection, given the address, the ID that the peer must have, and the TLS handshake timeout."""
@@ -170,7 +169,7 @@ class PeerClient:
         """Return the peer's wall-clock time. Raises P2pfsError, but unlike `call` does not then avoid the peer."""
         return self._call_with_retry("probe", lambda it: hello(it, self._caller, self._check_hello).time_ms, CONNECT_S)
 
-    def call(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
+    def call[T](self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
         """Run `use` with a connection from the named pool.
 
         All requests between members are idempotent, so if an idle connection turns out to be dead, the call is retried
@@ -188,13 +187,13 @@ class PeerClient:
             self._is_down, self.avoid_until, self._avoid_s = False, self._penalized_until, AVOID_S
         return result
 
-    def _call_with_retry(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
+    def _call_with_retry[T](self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
         try:
             return self._call(pool, use, wait_s)
         except _StaleConnection:
             return self._call(pool, use, wait_s, is_fresh=True)
 
-    def _call(self, pool: str, use: Callable[[Connection], T], wait_s: float, is_fresh: bool = False) -> T:
+    def _call[T](self, pool: str, use: Callable[[Connection], T], wait_s: float, is_fresh: bool = False) -> T:
         def attempt(connection: Connection, is_reused: bool) -> T:
             try:
                 return use(connection)
@@ -330,7 +329,7 @@ class PeerClient:
         """The peer's last error within the past minute, for display; empty if there was none."""
         return self.last_error if time.monotonic() - self._error_at < ERROR_TTL_S else ""
 
-    def _transfer(self, counter: metrics.Metric, blocks: int, use: Callable[[Connection], T]) -> T:
+    def _transfer[T](self, counter: metrics.Metric, blocks: int, use: Callable[[Connection], T]) -> T:
         """Run a block transfer, and update the metrics, `mean_transfer_s` and the window."""
         def timed(connection: Connection) -> T:
             sent = time.monotonic()

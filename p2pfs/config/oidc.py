@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from p2pfs import errors
@@ -59,9 +59,6 @@ class Rule(NamedTuple):
         return int(LIFETIME.parse(self.lifetime or "12h"))
 
 
-Entry = TypeVar("Entry", Provider, Rule)
-
-
 def _check_length(text: str) -> None:
     if len(text) > MAX_CHARS:
         raise errors.UsageError(f"the value is longer than {MAX_CHARS} characters")
@@ -88,7 +85,7 @@ def _split(text: str) -> Iterator[list[str]]:
         yield words
 
 
-def _parse_entry(shape: type[Entry], name: str, *words: str) -> Entry:
+def _parse_entry[Entry: (Provider, Rule)](shape: type[Entry], name: str, *words: str) -> Entry:
     # Messages quote no value: a secret may have been written in place of its file.
     if not re.fullmatch(r"\w[\w.-]{0,31}", name, re.ASCII):
         raise errors.UsageError("each entry begins with a provider's name: up to 32 letters, digits and _.-")
@@ -149,7 +146,9 @@ def _show(entries: Iterable[Provider | Rule]) -> str:
     return ", ".join(" ".join(words(it)) for it in entries)
 
 
-def _entries(shape: type[Entry], mistakes: Callable[[Entry], Iterator[str]], allowed: str) -> Kind[tuple[Entry, ...]]:
+def _entries[Entry: (Provider, Rule)](
+    shape: type[Entry], mistakes: Callable[[Entry], Iterator[str]], allowed: str
+) -> Kind[tuple[Entry, ...]]:
     def parse(text: str) -> tuple[Entry, ...]:
         _check_length(text)
         entries = tuple(_parse_entry(shape, *words) for words in _split(text))

@@ -15,14 +15,13 @@ import socket
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from p2pfs.config import machine, value_types
 from p2pfs.config.oidc import CONSOLE_RULES, ORIGIN, PROVIDERS, S3_RULES, Provider, Rule
 from p2pfs.config.value_types import Kind, Secret
 from p2pfs.config.webhooks import ALERT_WEBHOOKS, COMMAND, WEBHOOKS, Webhook
 
-T = TypeVar("T")
 MEMORY_PER_S3_PROCESS = 512 * 1024**2
 NAME_PATTERN = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
 NAME_ALLOWED = "up to 63 letters, digits, dots, underscores and dashes"
@@ -51,7 +50,7 @@ def _s3_processes(environ: Mapping[str, str]) -> str:
     return str(max(1, min(4, machine.core_count() // 4, machine.memory_bytes() // MEMORY_PER_S3_PROCESS)))
 
 
-def _option(kind: Kind[T], default: str | HostDefault, help: str, reloadable: bool = False) -> T:
+def _option[T](kind: Kind[T], default: str | HostDefault, help: str, reloadable: bool = False) -> T:
     def parse_default() -> T:
         return kind.parse(default if isinstance(default, str) else default.compute(os.environ))
 

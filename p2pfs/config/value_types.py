@@ -8,15 +8,11 @@ import secrets
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, TypeVar
 from urllib.parse import urlsplit
 
 from p2pfs import errors, units
 from p2pfs.base import ini
 from p2pfs.config import list_syntax
-
-T = TypeVar("T")
-N = TypeVar("N", int, float)
 
 MIN_SECRET_CHARS = 32
 """Minimum length in characters. The secret alone protects the data from the network, and can be guessed offline."""
@@ -61,7 +57,7 @@ def spellings(secret: Secret) -> tuple[Secret, ...]:
 
 
 @dataclass(frozen=True)
-class Kind(Generic[T]):
+class Kind[T]:
     """An option type. `parse` raises UsageError, and `show` returns text that parses to the same value."""
 
     name: str
@@ -100,7 +96,9 @@ def choice(*values: str, **aliases: str) -> Kind[str]:
     return Kind("choice", allowed, parse)
 
 
-def _in_range(minimum: N, maximum: N, show: Callable[[N], str], parse: Callable[[str], N]) -> Callable[[str], N]:
+def _in_range[N: (int, float)](
+    minimum: N, maximum: N, show: Callable[[N], str], parse: Callable[[str], N]
+) -> Callable[[str], N]:
     def parse_and_check(text: str) -> N:
         if not minimum <= (value := parse(text)) <= maximum:
             raise errors.UsageError(f"{show(value)} is out of range; allowed: {show(minimum)} to {show(maximum)}")

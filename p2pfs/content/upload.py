@@ -15,7 +15,7 @@ import contextlib
 import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import NamedTuple, Self, TypeVar
+from typing import NamedTuple, Self
 
 from p2pfs import errors, green
 from p2pfs.cluster.cluster_view import Cluster, checked_life
@@ -37,8 +37,6 @@ from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.redundancy import Coding, Redundancy
 from p2pfs.formats.stripes import stripe_map
 from p2pfs.protocol.wire import MAX_BLOCK
-
-T = TypeVar("T")
 
 
 class Content(NamedTuple):
@@ -323,7 +321,7 @@ class Upload:
         self._checked_at, self._life = since_boot_s(), life
         self._asked |= cluster.reachable_ids()
 
-    def commit(self, record: Callable[[], T]) -> T:
+    def commit[T](self, record: Callable[[], T]) -> T:
         """Call `record`, which writes the pins or rows, and return its result. After a conflict, call this again."""
         with self.committing():
             return record()
@@ -421,7 +419,7 @@ class Batch(contextlib.ExitStack):
             return [self._write_alike([content], policy, are_cut)[0] for content in contents]  # some may fit
         return ingest.outcomes
 
-    def commit(self, record: Callable[[], T]) -> T:
+    def commit[T](self, record: Callable[[], T]) -> T:
         """See `Upload.commit`."""
         with contextlib.ExitStack() as commits:
             for upload in self._open:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import ParamSpec, TypeVar
 
 from p2pfs import errors, green, metrics
 from p2pfs.base.batcher import Batcher
@@ -26,8 +25,6 @@ from p2pfs.disks.packs.pack_check import Checked
 from p2pfs.disks.set.multi_store import MultiDiskStore
 from p2pfs.formats.ipld.multihash import Multihash
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Block = tuple[Multihash, memoryview]
 
 SMALL_BATCH = 64
@@ -59,14 +56,14 @@ class LocalStore:
         self._batches = green.Semaphore(MAX_WRITE_JOBS)
         self._recount_lock = green.Semaphore(1)
 
-    def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run[**P, T](self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run an arbitrary job in the disk's thread pool."""
         try:
             return self._disk.run(job, *args, **kwargs)
         finally:
             self.changes.notify()
 
-    def run_check(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run_check[**P, T](self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Like `run`, for a routine check. It notifies nobody, or the idle loops would keep each other awake."""
         return self._disk.run(job, *args, **kwargs)
 
@@ -86,7 +83,7 @@ class LocalStore:
         """Like `read`, for every copy on this node."""
         return self._read(self.store.verify, block, into)
 
-    def steps(self, items: Iterator[T]) -> Iterator[T]:
+    def steps[T](self, items: Iterator[T]) -> Iterator[T]:
         """Advance an iterator that blocks, in a job for each item."""
         while step := self.run(lambda: list(itertools.islice(items, 1))):
             yield from step

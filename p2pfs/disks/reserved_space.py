@@ -7,11 +7,9 @@ import errno
 import os
 from collections.abc import Callable
 from posix import close  # the patched os.close makes another system call
-from typing import TypeVar
 
 from p2pfs.disks.datadir import is_copy_on_write, write_all
 
-T = TypeVar("T")
 FULL_ERRNOS = (errno.ENOSPC, errno.EDQUOT)
 SLICE_BYTES = 512 * 1024
 """The amount lent at a time. Whatever filled the disk may take any space that is not used at once."""
@@ -41,7 +39,7 @@ class Reserve:
     def __init__(self, path: str, size_bytes: int, copy_on_write_bytes: int) -> None:
         self._path, self._size_bytes, self._copy_on_write_bytes = path, size_bytes, copy_on_write_bytes
 
-    def lend_to(self, write: Callable[[], T], is_full: Callable[[Exception], bool] = _is_full) -> T:
+    def lend_to[T](self, write: Callable[[], T], is_full: Callable[[Exception], bool] = _is_full) -> T:
         """Call `write`, and while its error says that the disk is full, again with more of the reserve."""
         has_lent = False
         try:

@@ -11,15 +11,13 @@ from __future__ import annotations
 
 import functools
 import re
-import types
 import typing
 from collections.abc import Callable, Sized
-from typing import Annotated, Any, NamedTuple, TypeVar, cast
+from typing import Annotated, Any, NamedTuple, cast
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID
 
-T = TypeVar("T")
 Check = Callable[[Any], Any]
 
 MAX_EXACT_INTEGER = 2**53
@@ -86,7 +84,7 @@ PRINTABLE = satisfies(str.isprintable, "printable")
 Count = Annotated[int, between(0, 2**63 - 1), REQUIRED]
 
 
-def decode(
+def decode[T](
     shape: type[T], value: object, *, strict: bool = False, error: type[errors.P2pfsError] = errors.ProtocolError
 ) -> T:
     """Convert parsed JSON to `shape`. Raises `error`, which names the field.
@@ -192,7 +190,7 @@ def _decoder(hint: Any, strict: bool) -> Check:
             return inner[1].parse
         first = _exactly(int) if inner[0] is int else _decoder(inner[0], strict)
         return _chain(first, *filter(callable, inner[1:]))
-    if origin in (types.UnionType, typing.Union):
+    if origin is typing.Union:
         present = _decoder(inner[0], strict)
         return lambda value: None if value is None else present(value)
     if origin is typing.Literal:

@@ -131,7 +131,7 @@ class GuardedNode(CallerNode):
         self._require("ListBucket", ref_text(ref))
         bucket = split_name(ref_text(ref))[0]
 
-        def readable() -> Generator[Entry, None, None]:
+        def readable() -> Generator[Entry]:
             yield from (it for it in entries if self._checks.allows("GetObject", bucket, it.name))
 
         return ResponseStream(readable())

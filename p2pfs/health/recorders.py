@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 import xxhash
 
@@ -185,11 +185,9 @@ class HistoryRecorder(Worker):
 #
 # Nothing else depends on them, so damage costs the lines that it hits and is no error.
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
-class RecordFile(Generic[T]):
+class RecordFile[T]:
     """A file in the data directory."""
 
     name: str

@@ -7,7 +7,6 @@ import itertools
 import random
 from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
-from typing import TypeVar
 
 from p2pfs import green
 from p2pfs.disks.local_store import LocalStore
@@ -22,10 +21,8 @@ SUBMIT_BYTES = 128 * 1024
 MAX_ATTEMPTS = 8
 FIRST_PAUSE_S = 0.005
 
-Plan = TypeVar("Plan")
 
-
-def retry(read: Callable[[], Plan], commit: Callable[[Plan], bool], gave_up: Callable[[], Exception]) -> Plan:
+def retry[Plan](read: Callable[[], Plan], commit: Callable[[Plan], bool], gave_up: Callable[[], Exception]) -> Plan:
     """Commit the plan that `read` makes from the current rows, and return it. Raises `gave_up()` after MAX_ATTEMPTS.
 
     `commit` returns False if a row has changed since it was read. The first retry follows at once. Each later one waits

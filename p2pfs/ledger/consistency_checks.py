@@ -8,7 +8,6 @@ import math
 import random
 import time
 from collections.abc import Callable, Iterable
-from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.cluster.peer_client import PeerClient
@@ -22,7 +21,6 @@ from p2pfs.ledger.verbs import LEDGERSTATE, LedgerState, StateQuery
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 MAINTAIN_S = 1.0
 VERIFY_S = 24 * 3600.0
@@ -64,7 +62,7 @@ class LedgerChecks:
         """Close the thread. Call it after those greenlets have stopped."""
         self._thread.close()
 
-    def run(self, job: Callable[[], T]) -> T:
+    def run[T](self, job: Callable[[], T]) -> T:
         """Run a long file operation in a thread that no request depends on."""
         return self._thread.run(job)
 
@@ -82,7 +80,7 @@ class LedgerChecks:
         """Raise Unready unless an index scan visits every row."""
         self._read_from_disk(LedgerReader.check_complete)
 
-    def _read_from_disk(self, job: Callable[[LedgerReader], T]) -> T:
+    def _read_from_disk[T](self, job: Callable[[LedgerReader], T]) -> T:
         """Run `job` on a new connection, because the page cache of an open one could hide damage on the disk."""
         def read() -> T:
             require_mounted(path.parent)

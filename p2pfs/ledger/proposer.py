@@ -10,7 +10,6 @@ import random
 import time
 from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
-from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.base.batcher import Batcher
@@ -27,8 +26,6 @@ from p2pfs.ledger.storage.raft_storage import encode_command
 from p2pfs.ledger.verbs import PROPOSE, READINDEX, LedgerUpdate, Outcomes, Proposal, Reader, ReadIndex
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.handler_session import Session, handles
-
-T = TypeVar("T")
 
 LEADER_TIMEOUT_S = 15.0
 """How long to wait for a leader to respond. It is longer than an election takes, even on a busy machine."""
@@ -188,7 +185,7 @@ class Proposer:
             raise errors.Unready(f"this node has changes that its leader, {leader.member.name}, does not")
         return seq
 
-    def _call(
+    def _call[T](
         self, leader: PeerClient, request: Callable[[Connection], T], may_respond: Callable[[], bool] = bool
     ) -> T:
         """Call the leader or a relay, and abandon the call once it is neither and `may_respond` returns false."""
@@ -209,7 +206,7 @@ class Proposer:
                 leader.avoid("did not answer as the Raft leader")
             raise
 
-    def with_leader(
+    def with_leader[T](
         self, local: Callable[[], T], remote: Callable[[PeerClient], T],
         retry_on: type[errors.P2pfsError] = errors.Unready
     ) -> T:
@@ -257,7 +254,7 @@ class Proposer:
         self._readers = {id: at_s for id, at_s in self._readers.items() if at_s > since_s}
         return list(self._readers)
 
-    def serve(self, local: Callable[[], T], remote: Callable[[PeerClient], T]) -> T:
+    def serve[T](self, local: Callable[[], T], remote: Callable[[PeerClient], T]) -> T:
         """Like `with_leader` for another member's request. It tries once, because that member retries."""
         raft_node = self._raft_node
         return remote(raft_node.cluster.peer(raft_node.routes[0])) if raft_node.can_relay else local()

@@ -17,7 +17,7 @@ import random
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
-from typing import ParamSpec, TypeVar, cast
+from typing import cast
 
 from p2pfs import errors, green
 from p2pfs.catalog.tail_writer import TailWriter
@@ -42,8 +42,6 @@ from p2pfs.net.handler_session import Session, handles
 
 log = logging.getLogger(__name__)
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
 RETRY_S = 1.0
 READERS = 2
@@ -204,7 +202,7 @@ class RaftNode:
         self.run(self.ledger.initialize, saved)
         self._adopt(self.ledger, self._readers, saved, 0)
 
-    def run(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def run[**P, T](self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a job in the ledger's writer thread. Raises Unready while the ledger is being replaced."""
         return self.guarded(lambda: self._thread.run(job, *args, **kwargs))
 
@@ -215,7 +213,7 @@ class RaftNode:
         except errors.P2pfsError as error:
             log.warning("the ledger cannot record the data directory's new format: %s", error)
 
-    def read(self, query: Callable[[LedgerReader], T]) -> T:
+    def read[T](self, query: Callable[[LedgerReader], T]) -> T:
         """Query the local table without waiting for writes. Raises Unready unless the table is complete."""
         generation = self.generation
         self.check_complete(generation)
@@ -237,7 +235,7 @@ class RaftNode:
             cache.update(rows)
         return rows
 
-    def read_if_changed(self, query: Callable[[LedgerReader], T]) -> T:
+    def read_if_changed[T](self, query: Callable[[LedgerReader], T]) -> T:
         """Like `read`, for a query that is polled. The result is shared until the next change, so leave it as it is."""
         state = self.generation, self.applied
         self.check_complete(self.generation)
@@ -245,7 +243,7 @@ class RaftNode:
             known = self._polled[query] = state, self.read(query)
         return cast(T, known[1])
 
-    def summary(self, summary: Summary[T]) -> Mapping[str, T]:
+    def summary[T](self, summary: Summary[T]) -> Mapping[str, T]:
         """Return `Ledger.summary` of the local table, usually without a job. Raises like `read`."""
         if not self.raft.voters:
             return {}
@@ -253,7 +251,7 @@ class RaftNode:
         ledger = self.ledger
         return ledger.summaries[summary] if ledger.is_current(summary) else self.run(ledger.summary, summary)
 
-    def watched(self, summary: Summary[T]) -> Mapping[str, T]:
+    def watched[T](self, summary: Summary[T]) -> Mapping[str, T]:
         """Return one of `rules.summaries`, also of an incomplete table. Does not block."""
         return self.ledger.summaries[summary]
 
@@ -264,7 +262,7 @@ class RaftNode:
                 f"{self.name} has no complete replica of the ledger now; try again, or ask another node"
             )
 
-    def read_any(self, query: Callable[[LedgerReader], T]) -> T:
+    def read_any[T](self, query: Callable[[LedgerReader], T]) -> T:
         """Like `read`, but also works on an incomplete table. Raises Unready while the ledger is being replaced."""
         def run_query() -> T:
             reader = self._readers.pop()
@@ -281,7 +279,7 @@ class RaftNode:
         finally:
             self._reads -= 1
 
-    def guarded(self, use: Callable[[], T]) -> T:
+    def guarded[T](self, use: Callable[[], T]) -> T:
         """Call `use` on the ledger's file. If it finds damage, start a rebuild and raise Unready."""
         raft = self.raft
         try:
@@ -399,7 +397,7 @@ class RaftNode:
         finally:
             done.set()
 
-    def _retry_write(self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    def _retry_write[**P, T](self, job: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Retry a write until it succeeds. A failing disk blocks all later steps, and another node takes over."""
         self.writes_since = since_boot_s()
         try:

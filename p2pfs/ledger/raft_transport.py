@@ -5,7 +5,6 @@ from __future__ import annotations
 import collections
 import logging
 from collections.abc import Callable
-from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.cluster.cluster_view import Cluster
@@ -14,7 +13,6 @@ from p2pfs.ledger.verbs import RAFTMESSAGE, Envelope, Payload
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 SEND_S = 2.0
 """Timeout for one message to a voter, including its response."""
@@ -94,7 +92,7 @@ class Abandoned(errors.Unreachable):
     """A call was abandoned before its response arrived."""
 
 
-def call_while(group: green.Group, keep_waiting: Callable[[], bool], call: Callable[[], T]) -> T:
+def call_while[T](group: green.Group, keep_waiting: Callable[[], bool], call: Callable[[], T]) -> T:
     """Run `call`, but raise Abandoned once `keep_waiting` returns false, because a frozen node never sends an error."""
     results: list[T] = []
     failures: list[Exception] = []

@@ -11,7 +11,7 @@ import errno
 import os
 import stat
 from collections.abc import Callable, Collection, Iterator
-from typing import Literal, NamedTuple, NoReturn, TypeVar
+from typing import Literal, NamedTuple, NoReturn
 
 from p2pfs import errors
 from p2pfs.base import ini
@@ -21,8 +21,6 @@ from p2pfs.local import node_files
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.local.gitignore import IgnoreRules, Patterns, decode_path
 from p2pfs.local.pattern_check import PatternCheck
-
-T = TypeVar("T")
 
 MAX_TREE_DEPTH = 256
 """Maximum nesting of directories, read or created. It is far below the limit of `formats.ipld.dag`."""
@@ -210,7 +208,7 @@ def node_entries_text(folder: bytes, names: list[bytes]) -> str:
     return f"in {quote_name(folder)}, the files of a p2pfs node are left out: {', '.join(map(quote_name, names))}"
 
 
-def read_stable(fd: int, read: Callable[[int], T], reread: Callable[[int], T] | None = None) -> tuple[T, bool]:
+def read_stable[T](fd: int, read: Callable[[int], T], reread: Callable[[int], T] | None = None) -> tuple[T, bool]:
     """Call `read(size)` on a file that may be changing. Return the result and whether it is a consistent snapshot.
 
     A file that was only appended to is taken at its original length. This is assumed if `reread` (by default `read`)

@@ -13,7 +13,7 @@ import itertools
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.catalog import catalog_dump
@@ -48,8 +48,6 @@ from p2pfs.metadata_copy.settings_file import parse_settings
 from p2pfs.metadata_copy.tail import pin_lines
 from p2pfs.repair.scrub import scrub_schedule
 
-T = TypeVar("T")
-
 _SIGNS_OF_USE = (datadir.FORMAT_FILE, layout.BLOCKS, "catalog.sqlite", "ledger.sqlite")
 
 
@@ -72,7 +70,7 @@ def used_disks(paths: Sequence[str], timeout_s: float) -> list[str]:
     return [path for path, is_used in _on_each(paths, has_marker, timeout_s).items() if is_used is True]
 
 
-def _on_each(paths: Sequence[str], call: Callable[[str], T], timeout_s: float) -> dict[str, T | Exception]:
+def _on_each[T](paths: Sequence[str], call: Callable[[str], T], timeout_s: float) -> dict[str, T | Exception]:
     jobs = {path: DiskQueue(f"disk {path}", timeout_s).submit(functools.partial(call, path)) for path in paths}
     end = time.monotonic() + timeout_s
     results: dict[str, T | Exception] = {}

@@ -6,11 +6,11 @@ import collections
 import contextlib
 import itertools
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import batched
 from operator import attrgetter
 
 from p2pfs import errors
 from p2pfs.access.key_format import KEY_KINDS
-from p2pfs.base.batched import batched
 from p2pfs.buckets.master_keys.registry import ESCROW_KINDS, with_wrapped_keys
 from p2pfs.buckets.master_keys.wrapping import FINGERPRINT
 from p2pfs.buckets.rows import BUCKET, VERSION_KINDS, bucket_row_key, dump_value

@@ -6,9 +6,9 @@ import contextlib
 import functools
 import ssl
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import batched
 
 from p2pfs import errors, green
-from p2pfs.base.batched import batched
 from p2pfs.cluster.features import explain_unknown_verb
 from p2pfs.ledger.rows import MIN_VERSION, Row, RowKey
 from p2pfs.mirror.feed_verbs import FOLLOW, MAX_LOOKUPS, Follow, Page

@@ -7,10 +7,10 @@ import itertools
 import logging
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from itertools import batched
+from typing import Any
 
 from p2pfs import errors, green
-from p2pfs.base.batched import batched
 from p2pfs.base.rate_limit import RateLimit
 from p2pfs.buckets.lifecycle import Rule, active_rules
 from p2pfs.buckets.mirror_write_guard import MIRROR_ORIGIN, claim_key
@@ -27,7 +27,6 @@ from p2pfs.mirror.source_rows import source_fields, standby_settings
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 BATCH_ROWS = 200
 BATCH_BYTES = 160 * 1024
 MAX_BUCKETS = 10_000

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator
+from itertools import batched
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.buckets.mirror_write_guard import claim_key
 from p2pfs.buckets.rows import BUCKET, OBJECT, VERSION, VERSION_KINDS, bucket_row_key, parity_row_key
 from p2pfs.ledger.rows import MAX_SEQ, Row, RowKey, value_of

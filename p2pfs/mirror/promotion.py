@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable, Iterator
+from itertools import batched
 
 from p2pfs import errors
 from p2pfs.access.key_format import KEY_KINDS
 from p2pfs.access.revocations import access_key_id
-from p2pfs.base.batched import batched
 from p2pfs.buckets.master_keys.registry import bucket_key_name, with_wrapped_keys
 from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY, FINGERPRINT
 from p2pfs.buckets.mirror_write_guard import claim_key

@@ -7,7 +7,7 @@ kinds of the mirror's own, where they have no effect.
 from __future__ import annotations
 
 import fnmatch
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME
@@ -18,7 +18,6 @@ from p2pfs.mirror.mass_deletion import LossWindow
 from p2pfs.restore.ledger_merge import Scope
 from p2pfs.restore.pin_rows import PIN, distinct
 
-R = TypeVar("R")
 PROGRESS, REQUESTS, CHECKPOINT, FAILED = "progress", "requests", "checkpoint", "failed"
 RETAINED = "retained-"
 """Followed by a kind: the rows that the source has replaced or deleted."""
@@ -170,6 +169,6 @@ def dump_record(record: object) -> str:
     return dump_value(encode(record))
 
 
-def load_record(shape: type[R], row: Row | None) -> R:
+def load_record[R](shape: type[R], row: Row | None) -> R:
     """Decode a row's value. A missing row has the defaults. Raises Corrupt."""
     return decode(shape, value_of(row) if row else {}, error=errors.Corrupt)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import batched
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.buckets.rows import BUCKET, VERSION_KINDS, bucket_of, bucket_row_key, dump_value
 from p2pfs.ledger.rows import Row, value_of
 from p2pfs.mirror.copy_reader import MirrorView

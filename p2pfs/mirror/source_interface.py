@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Iterable
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from p2pfs import green
 from p2pfs.cluster.own_disks import current_members
@@ -14,8 +14,6 @@ from p2pfs.mirror.feed_verbs import Coverage
 from p2pfs.mirror.node_services import MirrorSite
 from p2pfs.mirror.source_rows import MAX_SIZE
 from p2pfs.units import format_size
-
-T = TypeVar("T")
 
 
 class Depth(enum.IntEnum):
@@ -69,7 +67,7 @@ def too_large(size: int, capacity: int) -> str:
     return f"it has {format_size(size)}, and this cluster can hold {format_size(capacity)} in all"
 
 
-def for_each(items: Iterable[T], work: Callable[[T], object], concurrency: int) -> None:
+def for_each[T](items: Iterable[T], work: Callable[[T], object], concurrency: int) -> None:
     """Work on several items at once. After an error, begin no other, and raise it once the rest has ended."""
     remaining, lock, has_failed = ((it,) for it in items), green.Semaphore(1), False
 

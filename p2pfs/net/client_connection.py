@@ -13,7 +13,7 @@ from p2pfs.net import dns
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.timeouts import PollPeer, TimeLimits, no_poll
 from p2pfs.protocol import wire
-from p2pfs.protocol.verbs import AnyVerb, Part, Request, Response, Streaming, Verb
+from p2pfs.protocol.verbs import AnyVerb, Streaming, Verb
 
 if TYPE_CHECKING:
     import ssl
@@ -55,7 +55,7 @@ class Connection:
 
         return tls.identify_peer(self._tls_sock).id if self._tls_sock is not None else None
 
-    def call(
+    def call[Request, Response](
         self, verb: Verb[Request, Response], request: Request, first_byte_s: float | None = None,
         ack_s: float | None = None,
     ) -> Response:
@@ -64,7 +64,7 @@ class Connection:
         response = self.request(verb.name, *words, body=body, first_byte_s=first_byte_s, ack_s=ack_s)
         return wire.decode_body(verb.response, response)
 
-    def call_streaming(
+    def call_streaming[Request, Part, Response](
         self, verb: Streaming[Request, Part, Response], request: Request, on_part: Callable[[Part], None]
     ) -> Response:
         """Like `call`, and pass each part to `on_part` as it arrives."""

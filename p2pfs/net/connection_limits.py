@@ -18,7 +18,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from p2pfs import errors, metrics
 from p2pfs.base.rate_limit import RateLimit
@@ -26,7 +26,6 @@ from p2pfs.net.tls import PeerIdentity
 
 log = logging.getLogger(__name__)
 
-S = TypeVar("S", bound=socket.socket)
 
 MAX_UNAUTHENTICATED = 256
 """The limit on unauthenticated connections."""
@@ -72,7 +71,7 @@ class UnauthenticatedClient:
         self.host = host
         self._is_shut = False
 
-    def wrap_socket(self, wrap: Callable[[socket.socket], S]) -> S:
+    def wrap_socket[S: socket.socket](self, wrap: Callable[[socket.socket], S]) -> S:
         """Replace the plain socket with the TLS socket that `wrap` wraps around it."""
         self.sock = wrapped = wrap(self.sock)
         if self._is_shut:  # `shutdown` was called during the swap, when there was no socket to shut down
@@ -266,7 +265,7 @@ def host_key(address: str) -> str:
         parsed = ipaddress.ip_address(address.partition("%")[0])
     except ValueError:
         return address
-    if parsed.version == 4:
+    if isinstance(parsed, ipaddress.IPv4Address):
         return str(parsed)
     if parsed.ipv4_mapped is not None:
         return str(parsed.ipv4_mapped)

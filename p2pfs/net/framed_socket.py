@@ -17,7 +17,7 @@ import select
 import socket
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
 from p2pfs.net.socket_sink import SocketSink, limit_unsent
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Stream", "TimeLimits"]
 
-T = TypeVar("T")
 
 READ_BYTES = 64 * 1024
 """The size of a socket read when looking for a line."""
@@ -259,7 +258,7 @@ class Stream:
             done += count
         return done
 
-    def _without_waiting(self, receive: Callable[[], T]) -> T | None:
+    def _without_waiting[T](self, receive: Callable[[], T]) -> T | None:
         try:
             self._sock.settimeout(0)
             return receive()

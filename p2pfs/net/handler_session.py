@@ -7,7 +7,7 @@ import inspect
 import os
 import stat
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from p2pfs import errors, metrics
 from p2pfs.net import connection_limits
@@ -15,7 +15,7 @@ from p2pfs.net.framed_socket import Stream
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.protocol import wire
 from p2pfs.protocol.rights import ROLES, Right
-from p2pfs.protocol.verbs import NOTHING, AnyVerb, Request, Response, Verb
+from p2pfs.protocol.verbs import NOTHING, AnyVerb, Verb
 from p2pfs.protocol.wire import Line
 
 
@@ -193,13 +193,12 @@ class Replied:
 
 
 REPLIED = Replied()
-Owner = TypeVar("Owner")
 _Actions = dict[str, tuple[AnyVerb, Callable[[Session, Any], object]]]
 """The handlers of one verb. That of the action "" takes what no other does."""
-Method = Callable[[Owner, Session, Request], Response | Replied]
+type Method[Owner, Request, Response] = Callable[[Owner, Session, Request], Response | Replied]
 
 
-def handles(
+def handles[Owner, Request, Response](
     *verbs: Verb[Request, Response],
 ) -> Callable[[Method[Owner, Request, Response]], Method[Owner, Request, Response]]:
     """Mark a method as the handler of a verb, for `handlers_of`. It takes the request, and returns the response."""

@@ -20,7 +20,7 @@ import socket
 import ssl
 import time
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.base.secret_permissions import require_private
@@ -76,10 +76,7 @@ class GuestContext(ssl.SSLContext):
     """The id of the invitation."""
 
 
-C = TypeVar("C", bound=ssl.SSLContext)
-
-
-def _context(kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
+def _context[C: ssl.SSLContext](kind: type[C], protocol: int, ca: str, cert: str, key: str) -> C:
     context = isolated(kind(protocol))
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname = False  # a member is identified by its key, not by its address
@@ -119,7 +116,7 @@ def guest_context(invitation: str, ca: str, cert: str, key: str) -> GuestContext
     return context
 
 
-def _server_context(kind: type[C], ca: str, cert: str, key: str) -> C:
+def _server_context[C: ssl.SSLContext](kind: type[C], ca: str, cert: str, key: str) -> C:
     context = _context(kind, ssl.PROTOCOL_TLS_SERVER, ca, cert, key)
     # Disable resumption: connections are few and long-lived, and a resumed one would skip the expiry check.
     context.num_tickets = 0

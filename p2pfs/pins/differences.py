@@ -6,9 +6,9 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import batched
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.buckets.names import SCHEME
 from p2pfs.config import Config
 from p2pfs.content.progress import keeping_alive
@@ -72,7 +72,7 @@ class DifferenceHandlers:
         """Say which blocks can be neither read nor rebuilt. It promises nothing: only a store renews the others."""
         missing = set[CID]()
         with keeping_alive(session):
-            for cids in batched([it for it in asked.cids if not it.is_identity], BATCH_SIZE):
+            for cids in map(list, batched([it for it in asked.cids if not it.is_identity], BATCH_SIZE)):
                 try:
                     missing.update(
                         find_incomplete(self.stripes, cids) if asked.is_deep

@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TypeVar
 
 from p2pfs.buckets.bucket_objects import Objects, listed_objects
 from p2pfs.buckets.folder_scan import MAX_BATCH, PAGE_BYTES, position_after, walk
@@ -23,8 +22,6 @@ from p2pfs.net.server import Session
 from p2pfs.pins import verbs
 from p2pfs.pins.verbs import FolderEntry, FolderPage, FolderRequest
 from p2pfs.protocol import wire
-
-Item = TypeVar("Item")
 
 
 @dataclass
@@ -97,7 +94,7 @@ class FolderHandlers:
         ]
 
 
-def _scan(
+def _scan[Item](
     request: FolderRequest, read: Callable[[str, int], Sequence[Item]], name_of: Callable[[Item], str]
 ) -> list[tuple[FolderEntry, Item | None]]:
     found = list(itertools.islice(walk(

@@ -14,9 +14,9 @@ import contextlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence, Set
 from dataclasses import dataclass
+from itertools import batched
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.catalog.anti_entropy import AntiEntropy
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.protection import Protection

@@ -7,15 +7,11 @@ a test compares it with `VERBS`. The encoding is in `protocol/wire.py`.
 from __future__ import annotations
 
 import functools
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from p2pfs.formats.json_records import hint_of, marks_of
 from p2pfs.protocol.arguments import TEXT, ArgType
 from p2pfs.protocol.rights import Right
-
-Request = TypeVar("Request")
-Part = TypeVar("Part")
-Response = TypeVar("Response")
 
 MAX_BLOCK = 2 * 1024 * 1024
 MAX_RUN = 4 * MAX_BLOCK
@@ -55,7 +51,7 @@ RAFT = Budget("raft", RAFT_FACTOR)
 """Separate and higher, because every request for an object waits for these messages."""
 
 
-class Verb(Generic[Request, Response]):
+class Verb[Request, Response]:
     """A kind of request.
 
     A message is `NOTHING`, `bytes`, a class with `from_body` and `to_body`, or JSON (`formats/json_records.py`). The
@@ -111,7 +107,7 @@ class Verb(Generic[Request, Response]):
 AnyVerb = Verb[Any, Any]
 
 
-class Streaming(Verb[Request, Response], Generic[Request, Part, Response]):
+class Streaming[Request, Part, Response](Verb[Request, Response]):
     """A verb whose response follows any number of parts: content, rows as lines of JSON, or JSON that reports progress.
     """
 

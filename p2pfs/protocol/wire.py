@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 from urllib.parse import quote, unquote_to_bytes
 
 from p2pfs import errors
@@ -192,11 +192,8 @@ def parse_reply(line: bytes, max_body: int = MAX_BLOCK) -> Reply:
 
 # --- messages ------------------------------------------------------------------------------------------
 
-R = TypeVar("R")
-J = TypeVar("J", dict[str, Any], list[Any])
 
-
-def encode_request(verb: Verb[R, Any], request: R) -> tuple[tuple[Any, ...], bytes | None]:
+def encode_request[R](verb: Verb[R, Any], request: R) -> tuple[tuple[Any, ...], bytes | None]:
     """Return the words and the body of a request. Fields that have their default are left out of JSON."""
     if verb.action and verb.max_body is None:
         return (verb.action,), None
@@ -208,7 +205,7 @@ def encode_request(verb: Verb[R, Any], request: R) -> tuple[tuple[Any, ...], byt
     return words, encode_body(getattr(request, BODY) if words else request, is_sparse=True)
 
 
-def decode_request(verb: Verb[R, Any], words: tuple[Any, ...], body: bytes) -> R:
+def decode_request[R](verb: Verb[R, Any], words: tuple[Any, ...], body: bytes) -> R:
     """Reverse `encode_request`. An unknown field is a user's mistake, but another node may just be newer."""
     is_from_node = verb.needs & (MEMBER | Right.MIRROR)
     message = (decode_body if is_from_node else decode_options)(verb.body_type, body)
@@ -235,7 +232,7 @@ def encode_body(message: object, is_sparse: bool = False) -> bytes:
     return dump_json(encode(message, is_sparse=is_sparse))
 
 
-def decode_body(shape: type[R], body: bytes) -> R:
+def decode_body[R](shape: type[R], body: bytes) -> R:
     """Parse a message, ignoring unknown fields. Raises ProtocolError."""
     if shape in (NOTHING, bytes):
         return cast(R, body if shape is bytes else None)
@@ -244,12 +241,12 @@ def decode_body(shape: type[R], body: bytes) -> R:
     return decode(shape, _parse(body))
 
 
-def decode_rows(shape: type[R], part: bytes) -> list[R]:
+def decode_rows[R](shape: type[R], part: bytes) -> list[R]:
     """Parse the rows in a part, each of which ends a line. A part that reports progress has none."""
     return [decode_body(shape, line) for line in part.split(b"\n")[:-1]]
 
 
-def decode_options(shape: type[R], body: bytes) -> R:
+def decode_options[R](shape: type[R], body: bytes) -> R:
     """Like `decode_body`, for a user's request: an unknown or invalid field raises UsageError, and null is absent."""
     if not hasattr(shape, "_fields") or hasattr(shape, "from_body") or hasattr(shape, "from_wire"):
         return decode_body(shape, body)
@@ -257,7 +254,7 @@ def decode_options(shape: type[R], body: bytes) -> R:
     return decode(shape, given, strict=True, error=errors.UsageError)
 
 
-def parse_json(body: bytes, shape: type[J]) -> J:
+def parse_json[J: (dict[str, Any], list[Any])](body: bytes, shape: type[J]) -> J:
     """Parse a body as UTF-8 JSON whose top-level type is `shape`. Raises ProtocolError otherwise."""
     if not isinstance(value := _parse(body), shape):
         raise errors.ProtocolError(f"a body is JSON, but not a {shape.__name__}")

@@ -48,7 +48,7 @@ class ResyncQueue:
         """All missing blocks, including those that are only counted."""
         self.displaced = ZERO_AMOUNT
         """The missing blocks that other nodes hold instead, because this disk is full."""
-        self._first: Multihash = Multihash(bytes(34))
+        self._first: Multihash = bytes(34)
         """Slots in memory are assigned starting at this block, wrapping around."""
         self._next: Multihash | None = None
         """The first block after `_first` that got no slot."""

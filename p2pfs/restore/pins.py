@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 import itertools
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from p2pfs import errors
@@ -105,7 +105,7 @@ class PinRestorer:
             ordered.append(pin)
         return itertools.dropwhile(lambda it: it.key not in restored, [*ordered, *others])
 
-    def publish(self, pins: list[Pin]) -> None:
+    def publish(self, pins: Sequence[Pin]) -> None:
         """Add pins to the catalog, each newer than the last. One that it has keeps its lifetime and redundancy."""
         if not pins:
             return

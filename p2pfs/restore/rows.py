@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from p2pfs import errors
@@ -85,7 +85,7 @@ class Restorer:
         self._key_errors: dict[str, str] = {}
         """Why a master key cannot be used, or empty, by fingerprint."""
 
-    def apply(self, items: list[RestoreItem], is_partial: bool = True) -> None:
+    def apply(self, items: Sequence[RestoreItem], is_partial: bool = True) -> None:
         """Apply the items and set their outcomes, keeping the order within each key.
 
         Without `is_partial`, the versions that follow one with missing blocks count as missing too: the caller will

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from p2pfs import errors, green, metrics
 from p2pfs.catalog.tail_writer import TailWriter
@@ -39,7 +39,6 @@ from p2pfs.repair.gc_roots import GcRoots
 from p2pfs.transfers.intake import Intake
 from tests.contract.memory_store import MemoryStore
 
-T = TypeVar("T")
 MIB = 1024 * 1024
 
 
@@ -85,7 +84,7 @@ class ScriptedPeer(PeerClient):
     def get_block(self, cid: CID, into: memoryview) -> int:
         return self._transfer(metrics.BLOCKS_FETCHED, 1, lambda _: self._get(cid, into))
 
-    def call(self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
+    def call[T](self, pool: str, use: Callable[[Connection], T], wait_s: float = 10.0) -> T:
         """Call `use` without a connection."""
         return use(cast(Connection, None))
 
@@ -202,7 +201,7 @@ class EmptyLedger:
     def digest_at(self, seq: int) -> None:
         return None
 
-    def read_any(self, query: Callable[[Any], T]) -> T:
+    def read_any[T](self, query: Callable[[Any], T]) -> T:
         return query(self)
 
     def written(self, after: int, up_to: int, min_rows: int) -> list[Row]:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -21,8 +20,6 @@ ALLOWED = {
     "no older copy differs": "a file that never changes cannot be rolled back",
 }
 """The reason that a skip gives, and why nothing is lost. A missing program or a failed download never belongs here."""
-
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -41,7 +38,7 @@ def pytest_make_collect_report(
     return _judge((yield), collector.config)
 
 
-def _judge(report: Report, config: pytest.Config) -> Report:
+def _judge[Report: (pytest.TestReport, pytest.CollectReport)](report: Report, config: pytest.Config) -> Report:
     if config.option.strict_skips and report.skipped and isinstance(report.longrepr, tuple):
         reason = report.longrepr[2].removeprefix("Skipped: ")
         if reason not in ALLOWED:

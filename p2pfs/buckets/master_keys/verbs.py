@@ -7,7 +7,7 @@ from typing import Annotated, NamedTuple
 
 from p2pfs.formats.json_records import at_most, matches
 from p2pfs.protocol.rights import Right
-from p2pfs.protocol.verbs import MAX_MESSAGE, NOTHING, Request, Response, Streaming, Tick, Verb
+from p2pfs.protocol.verbs import MAX_MESSAGE, NOTHING, Streaming, Tick, Verb
 
 _RecoveryKey = Annotated[str, matches(re.compile("[0-9a-f]{64}"), "64 hex digits")]
 
@@ -102,7 +102,9 @@ class KeyringState(NamedTuple):
     """Its folders of blocks that are on the same file system as the file."""
 
 
-def kms(action: str, request: type[Request], response: type[Response]) -> Streaming[Request, Tick, Response]:
+def kms[Request, Response](
+    action: str, request: type[Request], response: type[Response]
+) -> Streaming[Request, Tick, Response]:
     """Declare an action of KMS."""
     return Streaming(f"KMS {action}", request, Tick, response, Right.ADMINISTER, MAX_MESSAGE)
 

@@ -6,7 +6,7 @@ import itertools
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from p2pfs import errors
 from p2pfs.base.terminal import printable
@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     Listable = PinRow | Entry | Listed
 
-RowT = TypeVar("RowT")
 
 SAMPLE_ROWS = 100
 """Number of rows used to size the name column. With more rows, the column takes all available width."""
@@ -97,7 +96,7 @@ def _contents(call: Invocation, ref: str, name: str) -> Iterator[Entry]:
     return (entry._replace(name=f"{name}/{entry.name}") for entry in call.client.ls(ref, recursive=True))
 
 
-def _ordered(call: Invocation, rows: Iterator[RowT]) -> Iterator[RowT]:
+def _ordered[RowT](call: Invocation, rows: Iterator[RowT]) -> Iterator[RowT]:
     column, is_reversed = call.options["--sort"], call.options["--reverse"]
     if column is not None and column not in SORT_KEYS:
         raise errors.UsageError(f"--sort: {column[:40]!r} is not a column; choose from {', '.join(SORT_KEYS)}")

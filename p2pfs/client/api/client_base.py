@@ -16,7 +16,7 @@ from p2pfs.client.rpc.connection_pool import Pool
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.settings import NodeLocation, find
 from p2pfs.formats.crypt import is_link
-from p2pfs.protocol.verbs import Part, Request, Response, Streaming, Verb
+from p2pfs.protocol.verbs import Streaming, Verb
 
 if TYPE_CHECKING:
     from p2pfs.client.encrypted_links import EncryptedRef
@@ -88,13 +88,15 @@ class ClientBase:
         ref = ref_text(ref)
         return self._encrypted(ref).node_ref() if is_link(ref) else ref
 
-    def _call(self, verb: Verb[Request, Response], request: Request) -> Response:
+    def _call[Request, Response](self, verb: Verb[Request, Response], request: Request) -> Response:
         return self._calls.call(self._deadline(), verb, request)
 
-    def _rows(self, verb: Streaming[Request, Part, Response], request: Request) -> ResponseStream[Part, Response]:
+    def _rows[Request, Part, Response](
+        self, verb: Streaming[Request, Part, Response], request: Request
+    ) -> ResponseStream[Part, Response]:
         return self._calls.rows(self._deadline(), verb, request)
 
-    def _run(
+    def _run[Request, Part, Response](
         self, verb: Streaming[Request, Part, Response], request: Request, progress: Callable[[Part], object] | None
     ) -> Response:
         return self._calls.run(self._deadline(), verb, request, progress)

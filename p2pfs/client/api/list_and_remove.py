@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Generator, Iterable, Iterator
 from operator import attrgetter
-from typing import TypeVar
 
 from p2pfs import errors
 from p2pfs.admin.status_verbs import EXPLAIN, Explanation, Placement
@@ -46,7 +45,6 @@ from p2pfs.pins.verbs import (
 
 PAGE_ROWS = 100
 """The first page is small, so that a long listing starts to appear immediately."""
-Row = TypeVar("Row", PinRow, Listed)
 
 
 def is_pattern(ref: str) -> bool:
@@ -73,7 +71,7 @@ class NamesApi(ClientBase):
             return ResponseStream(self._walk(self._deadline(), ref))
         return self._rows(LIST, ByRef(ref))
 
-    def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry, None, None]:
+    def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry]:
         from p2pfs.local.tree_walk import MAX_TREE_DEPTH
 
         if depth > MAX_TREE_DEPTH:
@@ -108,7 +106,7 @@ class NamesApi(ClientBase):
 
     def history(self, name: str) -> ResponseStream[Listed, None]:
         """Stream the versions of a name, newest first, then its restorable removed versions. Raises NotFound."""
-        def source() -> Generator[Listed, None, None]:
+        def source() -> Generator[Listed]:
             has_rows = False
             for is_removed in (False, True):
                 for row in _as(Listed, self._pages(PageRequest(PAGE_ROWS, name=name, removed=is_removed))):
@@ -227,7 +225,7 @@ class NamesApi(ClientBase):
         return self._calls.call(deadline, RESTORE, ByRef(ref)).restored
 
 
-def _as(shape: type[Row], pins: Iterable[ListedPin]) -> Generator[Row, None, None]:
+def _as[Row: (PinRow, Listed)](shape: type[Row], pins: Iterable[ListedPin]) -> Generator[Row]:
     fields = attrgetter(*shape._fields)
     for pin in pins:
         yield shape._make(fields(pin))

@@ -8,7 +8,7 @@ from p2pfs import errors
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, check_finite, checks_arguments, ref_text
 from p2pfs.formats.crypt import is_link
-from p2pfs.protocol.verbs import Part, Streaming
+from p2pfs.protocol.verbs import Streaming
 from p2pfs.shares.verbs import LIST_SHARES, NEW_SHARE, REVOKE_SHARE, Share, ShareRequest
 
 DEFAULT_EXPIRES_S = 7 * 24 * 3600
@@ -49,7 +49,7 @@ class SharesApi(ClientBase):
         """End a link, given by its id or its URL, on every node. Raises NotFound."""
         return RevokedShare(*self._one(REVOKE_SHARE, ShareRequest(token, self._key_id, id=id, dry_run=bool(dry_run))))
 
-    def _one(self, verb: Streaming[ShareRequest, Part, None], request: ShareRequest) -> Part:
+    def _one[Part](self, verb: Streaming[ShareRequest, Part, None], request: ShareRequest) -> Part:
         if not (rows := list(self._rows(verb, request))):
             raise errors.ProtocolError("the response to SHARES has no link")
         return rows[0]

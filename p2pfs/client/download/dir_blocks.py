@@ -11,9 +11,9 @@ import re
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Container, Iterable, Iterator
+from itertools import batched
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.client.download import matching_ranges
 from p2pfs.client.rpc.calls import Calls, Ended
 from p2pfs.client.rpc.deadline import Deadline

@@ -13,10 +13,10 @@ import queue
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import batched
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.catalog.pins import MAX_COUNT
 from p2pfs.client import part_files
 from p2pfs.client.download.dir_blocks import DirectoryBlocks

@@ -6,10 +6,11 @@ Nothing here is verified. The caller checks each leaf, as after an interruption,
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import batched
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.base.batched import batched, batched_by_weight
+from p2pfs.base.batched import batched_by_weight
 from p2pfs.base.thread_pool import ThreadPool
 from p2pfs.client import chunks
 from p2pfs.client.download.get_file import write_at
@@ -52,7 +53,7 @@ def patch(files: Iterable[Patch], source: Source) -> None:
             for offset, length, old_offset in copies:
                 pieces = chunks.read_range(file.old_fd, old_offset, old_offset + length)
                 _write([(file, offset, offset + length)], pieces, is_reused=True)
-            lacking += ((file, it) for it in batched(delta.uncovered(file.missing.ranges, copies), delta.MAX_RANGES))
+            lacking += ((file, [*it]) for it in batched(delta.uncovered(file.missing.ranges, copies), delta.MAX_RANGES))
         fetched = source.read(file.missing._replace(ranges=ranges) for file, ranges in lacking)
         _write(((file, *it) for file, ranges in lacking for it in ranges), fetched, is_reused=False)
 

@@ -10,7 +10,6 @@ import threading
 import time
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Generic, TypeVar
 
 from p2pfs import errors
 from p2pfs.client.download import matching_ranges
@@ -26,7 +25,6 @@ from p2pfs.formats.ipld.multihash import Multihash, digest_of, match_each
 from p2pfs.pins.verbs import READ, ReadRange
 from p2pfs.protocol.block_batch import MAX_BLOCKS_PER_BATCH
 
-T = TypeVar("T")
 RETRY_S = 0.1
 IMPATIENT_S, SHORT_TIMEOUT_S = 5.0, 2.0
 """For a while after a deadline has passed, requests get one short attempt. Otherwise the kernel's repeat of a failed
@@ -39,9 +37,6 @@ MAX_LISTED = 300_000
 """The entries of stored directories that are kept, at about 120 bytes each."""
 MAX_NODES = 10_000
 AHEAD_THREADS = 2
-
-K = TypeVar("K", bound=Hashable)
-V = TypeVar("V")
 
 
 class Blocks:
@@ -146,7 +141,7 @@ class Remote:
         self.is_patient = False
         """Whether requests are repeated. Before the mount exists, a user should hear of a failure at once."""
 
-    def ask(self, request: Callable[[Calls, Deadline], T]) -> T:
+    def ask[T](self, request: Callable[[Calls, Deadline], T]) -> T:
         """Return what `request` does, which must be safe to repeat. Raises P2pfsError within the timeout."""
         if time.monotonic() < self._impatient_until:
             return request(self._calls, Deadline(min(self._timeout_s, SHORT_TIMEOUT_S)))
@@ -161,7 +156,7 @@ class Remote:
             time.sleep(RETRY_S)
 
 
-class Cache(Generic[K, V]):
+class Cache[K: Hashable, V]:
     """A thread-safe cache that drops what was used least recently, and lets threads share a fetch. No value is None."""
 
     def __init__(self, capacity: int, weigh: Callable[[V], int], ttl_s: float = math.inf, min_entries: int = 1) -> None:

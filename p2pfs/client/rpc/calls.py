@@ -5,7 +5,7 @@ from __future__ import annotations
 import collections
 import contextlib
 from collections.abc import Callable, Generator, Iterable, Iterator
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.base.batched import batched_by_weight
@@ -17,23 +17,21 @@ from p2pfs.net import client_connection
 from p2pfs.pins.verbs import READ, ReadRange
 from p2pfs.protocol import wire
 from p2pfs.protocol.rights import Right
-from p2pfs.protocol.verbs import AnyVerb, Part, Progress, Request, Response, Streaming, Verb
+from p2pfs.protocol.verbs import AnyVerb, Progress, Streaming, Verb
 
-Row = TypeVar("Row")
-End = TypeVar("End")
 OnProgress = Callable[[Progress], None]
 
 MAX_PIPELINED_BYTES = 64 * 1024
 """So much of requests is sent ahead. It fits into the sockets' buffers, so it is not held up by unread responses."""
 
 
-class Ended(NamedTuple, Generic[End]):
+class Ended[End](NamedTuple):
     """The final result of one of several requests."""
 
     result: End
 
 
-class ResponseStream(Iterator[Row], Generic[Row, End]):
+class ResponseStream[Row, End](Iterator[Row]):
     """A streaming response. Iterate over its items; `end` is the node's final result.
 
     The request is sent on the first iteration. Abandoning the stream only closes its connection. After a failure, every
@@ -90,7 +88,7 @@ class Calls:
     def knows_notes(self, value: bool) -> None:
         self._address_with_notes = self.pool.address if value else None
 
-    def call(
+    def call[Request, Response](
         self, deadline: Deadline, verb: Verb[Request, Response], request: Request, content: bytes | None = None,
         route: Route | None = None,
     ) -> Response:
@@ -110,7 +108,7 @@ class Calls:
                 response: Response = wire.decode_body(verb.response, stream.result)
                 return response
 
-    def stream(
+    def stream[Request, Response](
         self, deadline: Deadline, verb: Streaming[Request, Any, Response], request: Request, fds: tuple[int, ...] = ()
     ) -> ResponseStream[bytes, Response]:
         """Return the parts of the response as they come."""
@@ -136,12 +134,14 @@ class Calls:
         end = connection.call_streaming(READ, ReadRange(request.ref, 0, 0), lambda _: None)
         return request._replace(ref=str(end.cid))
 
-    def _resumption(self, verb: Verb[Request, Response], request: Request) -> Resumption[Request, Response]:
+    def _resumption[Request, Response](
+        self, verb: Verb[Request, Response], request: Request
+    ) -> Resumption[Request, Response]:
         return Resumption(request) if self.pool.is_local else resumption(verb, request)
 
-    def pipeline(
+    def pipeline[Request, Response](
         self, deadline: Deadline, verb: Verb[Request, Response], requests: Iterable[Request]
-    ) -> Generator[bytes | Ended[Response], None, None]:
+    ) -> Generator[bytes | Ended[Response]]:
         """Send many requests in each round trip, and yield the parts and then the result of each, in order.
 
         The first error ends it. Read it to its end, or close it.
@@ -164,7 +164,7 @@ class Calls:
                     finally:
                         connection.is_broken |= bool(unanswered)
 
-    def rows(
+    def rows[Request, Part, Response](
         self, deadline: Deadline, verb: Streaming[Request, Part, Response], request: Request
     ) -> ResponseStream[Part, Response]:
         """Return the rows in the parts of the response."""
@@ -176,7 +176,7 @@ class Calls:
 
         return ResponseStream(source())
 
-    def run(
+    def run[Request, Part, Response](
         self, deadline: Deadline, verb: Streaming[Request, Part, Response], request: Request,
         progress: Callable[[Part], object] | None, fds: tuple[int, ...] = (),
     ) -> Response:
@@ -189,12 +189,12 @@ class Calls:
         return parts.end
 
 
-def _encoded(verb: Verb[Request, Any], request: Request, is_former: bool = False) -> bytes:
+def _encoded[Request](verb: Verb[Request, Any], request: Request, is_former: bool = False) -> bytes:
     words, body = wire.encode_request(verb, request)
     return wire.format_line(verb, *words, length=len(body or b""), is_former=is_former) + (body or b"")
 
 
-def _read(
+def _read[Request, Response](
     deadline: Deadline, verb: Verb[Request, Response], stream: client_connection.ResponseStream,
     rest: Resumption[Request, Response],
 ) -> Generator[bytes, None, Response]:

@@ -13,7 +13,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from p2pfs.net.client_connection import Connection
 
@@ -36,10 +36,7 @@ class Closable(Protocol):
         """Close it."""
 
 
-T = TypeVar("T", bound=Closable)
-
-
-def first_to_answer(
+def first_to_answer[T: Closable](
     addresses: Sequence[str], connect: Callable[[str], T], check: Callable[[dict[str, Exception]], None],
     last_handshake_s: float = 0.0,
 ) -> T:

@@ -11,7 +11,7 @@ import contextlib
 import select
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Generic
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.client.rpc.calls import Calls, OnProgress
@@ -19,7 +19,7 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.routes import NodeLost, Route, Undecided
 from p2pfs.net.client_connection import Connection
 from p2pfs.protocol import wire
-from p2pfs.protocol.verbs import Progress, Request, Response, Verb
+from p2pfs.protocol.verbs import Progress, Verb
 
 KEEPALIVE_S = 15.0
 """A keepalive is sent after this long without data. The node gives up after 60 s of silence."""
@@ -27,10 +27,10 @@ BUFFER_BYTES = 64 * 1024
 """Small records are buffered up to this size."""
 
 
-class RequestStream(Generic[Response]):
+class RequestStream[Response]:
     """A streaming request whose records are being sent."""
 
-    def __init__(
+    def __init__[Request](
         self, connection: Connection, deadline: Deadline, verb: Verb[Request, Response], request: Request,
         progress: OnProgress | None, is_local: bool, clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -136,7 +136,7 @@ class RequestStream(Generic[Response]):
 
 
 @contextlib.contextmanager
-def open_request(
+def open_request[Request, Response](
     calls: Calls, verb: Verb[Request, Response], request: Request, deadline: Deadline, progress: OnProgress | None,
     kind: Callable[..., RequestStream[Any]] = RequestStream, route: Route = Route.REPEATABLE,
 ) -> Iterator[RequestStream[Response]]:

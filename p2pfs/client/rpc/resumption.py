@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import zlib
-from typing import Any, Generic
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.pins.verbs import READ, ReadRange
-from p2pfs.protocol.verbs import Request, Response, Verb
+from p2pfs.protocol.verbs import Verb
 
 
 class Diverged(errors.Unreachable):
     """The next node's answer does not begin with what the reader has."""
 
 
-class Resumption(Generic[Request, Response]):
+class Resumption[Request, Response]:
     """What the reader has of one response. This base class is for a request that is never sent again."""
 
     def __init__(self, request: Request) -> None:
@@ -53,7 +53,7 @@ class _AtOffset(Resumption[ReadRange, Any]):
         return result._replace(sent=result.sent + self._had)
 
 
-class _Replayed(Resumption[Request, Response]):
+class _Replayed[Request, Response](Resumption[Request, Response]):
     """Any other response comes again from its start, and must begin with what the reader has."""
 
     _has = _checksum = _position = _running = 0
@@ -83,7 +83,7 @@ class _Replayed(Resumption[Request, Response]):
             raise Diverged("the node failed during its answer, and another answers differently; try again")
 
 
-def resumption(verb: Verb[Request, Response], request: Request) -> Resumption[Any, Any]:
+def resumption[Request, Response](verb: Verb[Request, Response], request: Request) -> Resumption[Any, Any]:
     """Return the state of a response that may have to be continued."""
     if verb is READ and isinstance(request, ReadRange) and is_cid(request.ref):
         return _AtOffset(request)

@@ -11,7 +11,7 @@ import ssl
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from p2pfs import errors
@@ -30,7 +30,6 @@ OUTAGE_S = 30.0
 _JSON = {"Content-Type": "application/json"}
 _NO_POST = (403, 405, 413, 501)
 
-T = TypeVar("T")
 Read = Callable[[int], bytes]
 
 
@@ -112,7 +111,7 @@ class Remote:
                     raise changed(path)
                 return head, [read(share_transfer.DIGEST_BYTES) for _ in share_transfer.spans(0, size)]
 
-    def post(self, path: str, make: Callable[[], Batch], parse: Callable[[Read], Iterator[T]]) -> Iterator[T]:
+    def post[T](self, path: str, make: Callable[[], Batch], parse: Callable[[Read], Iterator[T]]) -> Iterator[T]:
         """Send a batch, and yield what `parse` makes of the response. After a failure, `make` must ask for the rest.
 
         It returns an empty batch when nothing is left.

@@ -6,15 +6,13 @@ import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from p2pfs import errors
 from p2pfs.client.rpc.request_stream import RequestStream
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.local.tree_walk import FileAttributes, ReadFailed, is_unchanged, read_stable, reading, stat_attributes
 from p2pfs.protocol import wire
-
-T = TypeVar("T")
 
 SMALL_BYTES = wire.MAX_SMALL
 """A directory's files up to this size are sent inline, which is cheaper than passing a descriptor for each."""
@@ -36,7 +34,7 @@ def check_any_readable(selection: FileSelection, count: int) -> None:
         raise errors.Refused(f"nothing was stored, because nothing could be read: {unread[0].reason}")
 
 
-def steadily(
+def steadily[T](
     selection: FileSelection, path: bytes, label: str, fd: int, read: Callable[[int], T],
     reread: Callable[[int], T] | None = None,
 ) -> T:

@@ -9,10 +9,10 @@ import contextlib
 import functools
 from collections import ChainMap
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import batched
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.client import chunks
 from p2pfs.client.download.dir_blocks import fetch_batch
 from p2pfs.client.download.matching_ranges import loader
@@ -108,7 +108,7 @@ class Comparison:
         for batch in batched(shards, MAX_BLOCKS_PER_BATCH):
             self._compare_shards(directory, self._compare_batch(directory, batch))
 
-    def _compare_batch(self, directory: Entry, shards: list[_Shard]) -> Iterator[_Shard]:
+    def _compare_batch(self, directory: Entry, shards: Sequence[_Shard]) -> Iterator[_Shard]:
         """Compare the entries in these shards, and yield those of their child shards that differ."""
         blocks = ChainMap(self._fetch([it.cid for it in shards]), self._blocks)
         for shard in shards:

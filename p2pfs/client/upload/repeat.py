@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator
-from typing import IO, TypeVar
+from typing import IO
 
 from p2pfs import errors
 from p2pfs.client.rpc.calls import Calls
@@ -14,7 +14,6 @@ from p2pfs.client.upload import notes
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.local.tree_walk import Event
 
-T = TypeVar("T")
 Source = str | os.PathLike[str] | IO[bytes] | Event
 
 
@@ -28,7 +27,7 @@ def route_for(source: Source) -> Route:
         return Route.ONCE
 
 
-def upload(source: Source, selection: FileSelection, send: Callable[[], T], is_harmless: Callable[[], bool]) -> T:
+def upload[T](source: Source, selection: FileSelection, send: Callable[[], T], is_harmless: Callable[[], bool]) -> T:
     """Call `send`, and again from the source's start whenever its node is lost.
 
     If that node may have committed, `is_harmless` says whether a second commit would be the same as the first.

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import MutableSequence, Sequence
-from typing import Any, Protocol, TypeVar
-
-T = TypeVar("T")
+from typing import Any, Protocol
 
 
 class RandomSource(Protocol):
@@ -14,7 +12,7 @@ class RandomSource(Protocol):
     def shuffle(self, x: MutableSequence[Any], /) -> None:
         """Shuffle in place."""
 
-    def sample(self, population: Sequence[T], /, k: int) -> list[T]:
+    def sample[T](self, population: Sequence[T], /, k: int) -> list[T]:
         """Choose k distinct elements."""
 
     def random(self) -> float:

@@ -27,7 +27,7 @@ from p2pfs.net.pacing.spool import Spool
 READ_AHEAD = 2 * RUN_BLOCKS
 """The read-ahead window of an in-order reader, in blocks."""
 
-Chunks = Generator[memoryview, None, None]
+Chunks = Generator[memoryview]
 
 
 class Reader:
@@ -58,14 +58,14 @@ class Reader:
 
     def in_order(
         self, cids: Iterable[CID], ahead: ReadAhead | None = None
-    ) -> Generator[tuple[CID, memoryview], None, None]:
+    ) -> Generator[tuple[CID, memoryview]]:
         """Yield the verified blocks of these CIDs in order. Each view is valid until the next one is requested.
 
         A caller that has to wait for a client closes the generator, which frees its buffers.
         """
         return self._in_order(map(Wanted, cids), ahead or self.read_ahead())
 
-    def _in_order(self, source: Iterator[Wanted], ahead: ReadAhead) -> Generator[tuple[CID, memoryview], None, None]:
+    def _in_order(self, source: Iterator[Wanted], ahead: ReadAhead) -> Generator[tuple[CID, memoryview]]:
         runs: collections.deque[Run] = collections.deque()
         queue: list[Wanted] = []
 

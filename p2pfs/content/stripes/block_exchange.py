@@ -7,7 +7,7 @@ import contextlib
 import functools
 import itertools
 from collections.abc import Callable, Collection, Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
 from p2pfs.cluster.cluster_view import Cluster
@@ -25,7 +25,6 @@ from p2pfs.formats.ipld.multihash import Multihash, matches
 from p2pfs.formats.stripes.stripe import Stripe
 from p2pfs.protocol import block_verbs
 
-T = TypeVar("T")
 LOCATE_TIMEOUT_S = 60.0
 PATIENCE_S = 3.0
 PATIENCE_FACTOR = 8
@@ -166,7 +165,7 @@ class StripeExchange:
             return [error] * len(blocks)
         return [it if isinstance(it, errors.P2pfsError) else Placed(*it) for it in outcomes]
 
-    def _limited(self, id: str, is_patient: bool, transfer: Callable[[], T], blocks: int = 1) -> T:
+    def _limited[T](self, id: str, is_patient: bool, transfer: Callable[[], T], blocks: int = 1) -> T:
         if is_patient:
             return transfer()
         peer = self.cluster.peer(id)
@@ -179,7 +178,7 @@ class StripeExchange:
             raise
 
 
-def _in_parallel(call: Callable[[T], None], items: list[T], timeout_s: float) -> None:
+def _in_parallel[T](call: Callable[[T], None], items: list[T], timeout_s: float) -> None:
     """Make the calls concurrently. Those that raise P2pfsError or take too long have no further effect."""
     def run(item: T) -> None:
         with contextlib.suppress(errors.P2pfsError):

@@ -9,7 +9,6 @@ import json
 import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TypeVar
 
 from p2pfs import errors, green
 from p2pfs.catalog.pins import Pin
@@ -221,9 +220,6 @@ class MapLoader:
 MAX_ENTRIES = 100_000
 """The oldest are forgotten, and a read that needs one of those waits for the index."""
 
-Key = TypeVar("Key")
-Value = TypeVar("Value")
-
 
 class ReadMaps:
     """It notes nothing while the index is complete."""
@@ -281,7 +277,7 @@ class ReadMaps:
             self._wanted.clear()
 
 
-def _add(entries: collections.OrderedDict[Key, Value], key: Key, value: Value) -> None:
+def _add[Key, Value](entries: collections.OrderedDict[Key, Value], key: Key, value: Value) -> None:
     entries[key] = value
     entries.move_to_end(key)
     if len(entries) > MAX_ENTRIES:

@@ -10,7 +10,6 @@ import os
 import resource
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TypeVar
 
 from p2pfs.base.syncfs import sync_file_system_of
 from p2pfs.disks import layout
@@ -19,7 +18,6 @@ from p2pfs.disks.blocks import direct_io
 from p2pfs.disks.blocks.reflink import Clone
 from p2pfs.disks.datadir import has_full_sync, make_folder, sync_file, sync_folder, write_all
 
-T = TypeVar("T")
 _SECOND_NS = 1_000_000_000
 _ROUNDED_NS = 2 * _SECOND_NS
 
@@ -265,7 +263,7 @@ def _step(files: Sequence[NewFile], step: Callable[[NewFile], None]) -> None:
                 file.fail(error)
 
 
-def _sync_or_fail(sync: Callable[[T], None], target: T, files: Sequence[NewFile]) -> None:
+def _sync_or_fail[T](sync: Callable[[T], None], target: T, files: Sequence[NewFile]) -> None:
     try:
         sync(target)
     except OSError as error:

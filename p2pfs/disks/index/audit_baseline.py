@@ -14,7 +14,7 @@ import os
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import AbstractContextManager
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.disks.json_checksum import add_checksum, has_valid_checksum
@@ -37,7 +37,6 @@ CREATE TABLE IF NOT EXISTS stamp (id, serial);
 CREATE TABLE IF NOT EXISTS removals (shard INTEGER PRIMARY KEY, serial);
 """
 
-T = TypeVar("T")
 Stamp = tuple[str, int]
 
 
@@ -49,7 +48,7 @@ class Checked(NamedTuple):
     open: Collection[bytes] = ()
 
 
-def decode_saved(shape: type[T], value: object) -> T:
+def decode_saved[T](shape: type[T], value: object) -> T:
     """Return a record that an index has saved. Raises ValueError, as for any damage to it."""
     try:
         return decode(shape, value)

@@ -12,7 +12,7 @@ import json
 import os
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
@@ -24,7 +24,6 @@ from p2pfs.formats.ipld.multihash import Multihash, shard_of
 from p2pfs.formats.json_records import encode
 from p2pfs.formats.placement import SHARDS
 
-T = TypeVar("T")
 VERSION = 5
 _LAST = b"\xff" * 80
 _MODULUS = 2**64
@@ -55,7 +54,7 @@ class LiveIndex(SqliteCache):
         """Whether the index can be used."""
         return self._db is not None
 
-    def load(self, shape: type[T]) -> T | None:
+    def load[T](self, shape: type[T]) -> T | None:
         """Open the file, and return the state that was last passed to `save`; None if there is none. Never raises."""
         self._disconnect()
         if os.path.exists(self._path):
@@ -71,7 +70,7 @@ class LiveIndex(SqliteCache):
         self.remove()
         return None
 
-    def load_baseline(self, shape: type[T]) -> T | None:
+    def load_baseline[T](self, shape: type[T]) -> T | None:
         """Read the baseline, and return the context that was saved with it."""
         with self._opened() as db:
             return audit_baseline.decode_saved(shape, context) if (context := self.baseline.load(db)) else None

@@ -9,10 +9,10 @@ import os
 import time
 from collections import Counter
 from collections.abc import Collection, Generator, Iterator
+from itertools import batched
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.disks.datadir import RESOURCE_ERRNOS
 from p2pfs.disks.index.block_index import MAX_RECENT
 from p2pfs.disks.index.pack_locations import PackId, PackState, Place, record_bytes

@@ -9,7 +9,6 @@ import mmap
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import TypeVar
 
 from p2pfs import errors, metrics
 from p2pfs.disks.datadir import Packing, disk_error, disk_errors
@@ -25,7 +24,6 @@ from p2pfs.formats.ipld.multihash import Multihash, matches
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 MAX_REBUILDS = 3
 MANY_PACKS = 16
 ROUND_S = 20.0
@@ -124,7 +122,7 @@ class PackStore:
             if self._is_stopped:
                 raise errors.Interrupted("the check of the packs is cancelled: the node is stopping")
 
-    def _look_up(self, call: Callable[[], T | None], sought: Multihash | None = None) -> T | None:
+    def _look_up[T](self, call: Callable[[], T | None], sought: Multihash | None = None) -> T | None:
         """Make a call, and again if its result is None because the index was lost, or hides the `sought` block."""
         for _ in range(MAX_REBUILDS):
             drops = self.await_index()

@@ -11,11 +11,11 @@ import functools
 import itertools
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import batched
 from operator import methodcaller
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from p2pfs import errors, metrics
-from p2pfs.base.batched import batched
 from p2pfs.disks.blocks.direct_io import AlignedCopies, SpareBuffers
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.blocks.store_interface import BlockStat, PutResult
@@ -27,7 +27,6 @@ from p2pfs.formats.placement import SHARDS
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 Read = Callable[[DiskStore, Multihash, memoryview], int]
 MAX_SPARE_BUFFERS = 16
 MAX_SPARE_COPIES = 48
@@ -82,7 +81,7 @@ def stat_all_on(disk: Disk, blocks: Collection[Multihash]) -> dict[Multihash, Bl
     return {block: info for block in blocks if (info := packed.get(block) or stat_on(disk, block))}
 
 
-def _for_packed(
+def _for_packed[T](
     disk: Disk, blocks: Collection[Multihash], call: Callable[[DiskStore, list[Multihash]], dict[Multihash, T]]
 ) -> dict[Multihash, T]:
     """Packed blocks share a job. Files do not, or a busy hard disk would seem to hang."""

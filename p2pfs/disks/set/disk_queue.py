@@ -7,11 +7,9 @@ import math
 import threading
 import time
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from p2pfs import errors
-
-T = TypeVar("T")
 
 MAX_THREADS = 72
 """Enough for a group that is being synced, the next one, and some reads. Threads start on demand."""
@@ -29,7 +27,7 @@ class DiskStalled(Exception):
     """The caller stopped waiting for a disk. The job may still run, so it must not use the caller's buffers."""
 
 
-class Job(Generic[T]):
+class Job[T]:
     """A call that was submitted to a `DiskQueue`."""
 
     def __init__(self, queue: DiskQueue, call: Callable[[], T], is_long: bool, patience_s: float = 0.0) -> None:
@@ -103,7 +101,7 @@ class DiskQueue:
         is_stuck = now - max(oldest, self._advanced_at) > self.timeout_s
         return now - oldest if is_stuck or now - oldest > BUSY_TIMEOUTS * self.timeout_s else 0.0
 
-    def submit(self, call: Callable[[], T], is_long: bool = False, patience_s: float = 0.0) -> Job[T]:
+    def submit[T](self, call: Callable[[], T], is_long: bool = False, patience_s: float = 0.0) -> Job[T]:
         """Queue a call. One that `is_long` may take any time without being a stall.
 
         It is given up once the disk has stalled for over `patience_s`. Raises Busy if no thread can be started.

@@ -10,7 +10,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.disks import layout
@@ -31,7 +31,6 @@ from p2pfs.disks.set.disk_queue import DiskQueue, DiskStalled, Job
 from p2pfs.disks.set.disk_sleep import DiskSleep
 from p2pfs.disks.set.registry import ACTIVE, FORGOTTEN, Registry
 
-T = TypeVar("T")
 DATA_DIR_ID = "data_dir"
 HUNG_S = 50.0
 """After a stall of this length, the disk's blocks count as lost and are replaced."""
@@ -146,7 +145,7 @@ class Disk:
         """Whether the disk is to be left alone. One with a fault is not, so that its return is noticed."""
         return self._context.sleep.is_resting() and not (self.fault or self._calls or self.queue.stalled_s)
 
-    def submit(self, call: Callable[[DiskStore], T], is_long: bool = False, is_patient: bool = False) -> Job[T]:
+    def submit[T](self, call: Callable[[DiskStore], T], is_long: bool = False, is_patient: bool = False) -> Job[T]:
         """Queue a call to the disk's store. Its result raises DiskStalled if the disk does not respond or is closed.
 
         One that `is_patient` sits out a stall, as over a bad sector, for as long as the disk's blocks count.
@@ -175,7 +174,7 @@ class Disk:
 
         return self.queue.submit(run, is_long, HUNG_S * is_patient)
 
-    def steps(self, begin: Callable[[DiskStore], Iterator[T]]) -> Iterator[T]:
+    def steps[T](self, begin: Callable[[DiskStore], Iterator[T]]) -> Iterator[T]:
         """Advance an iterator over the store, in a job for each item. Raises Busy if the disk stalls or closes."""
         def advance(store: DiskStore) -> list[T]:
             if store is not opened:
@@ -280,7 +279,7 @@ class Disk:
             except errors.P2pfsError as error:
                 self.fault, self.owner = str(error), error.owner if isinstance(error, ForeignDisk) else None
 
-    def _step(self, call: Callable[[], T]) -> T:
+    def _step[T](self, call: Callable[[], T]) -> T:
         """Run part of a check as a job of its own, so that a hang shows as a stall, and wait however long it takes."""
         job = self.queue.submit(call)
         while not job.wait(HUNG_S):
@@ -442,7 +441,7 @@ class Disk:
         return self.queue.submit(lambda: self._run_check(may_adopt=False), is_long=True)
 
 
-def on_each(disks: Iterable[Disk], call: Callable[[DiskStore], T], is_long: bool = False) -> dict[Disk, T]:
+def on_each[T](disks: Iterable[Disk], call: Callable[[DiskStore], T], is_long: bool = False) -> dict[Disk, T]:
     """Make a call on these disks in parallel. Return the results of those that respond without an error.
 
     A sole disk is not skipped: its call runs in this thread, and raises its error.
@@ -459,7 +458,7 @@ def on_each(disks: Iterable[Disk], call: Callable[[DiskStore], T], is_long: bool
     return results
 
 
-def _while_mounted(store: DiskStore, items: Iterator[T]) -> Iterator[T]:
+def _while_mounted[T](store: DiskStore, items: Iterator[T]) -> Iterator[T]:
     while store.is_mounted:
         if not (step := list(itertools.islice(items, 1))):
             return

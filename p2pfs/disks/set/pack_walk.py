@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from itertools import batched
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.disks.index.pack_locations import PackId
 from p2pfs.disks.set.disk_copies import read_all_intact
 from p2pfs.disks.set.disk_set import DiskSet

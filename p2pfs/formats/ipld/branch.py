@@ -6,7 +6,6 @@ Invalid data raises Malformed, with a message that starts with the block's CID.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from p2pfs import errors
 from p2pfs.formats.ipld import dag_cbor_json, dagpb, hamt, unixfs
@@ -15,7 +14,7 @@ from p2pfs.formats.ipld.dagpb import PBLink
 from p2pfs.formats.ipld.multihash import Buffer, digest_of
 from p2pfs.formats.ipld.unixfs import TYPE_DIRECTORY, TYPE_FILE, TYPE_RAW, TYPE_SHARD, TYPE_SYMLINK, UnixFs
 
-BlockLoader: TypeAlias = Callable[[CID], bytes]
+type BlockLoader = Callable[[CID], bytes]
 """Returns a branch's verified block from the caller's source. It may raise NotFound."""
 
 _KINDS = {

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.formats.ipld import branch, dag_cbor_json, hamt
@@ -29,7 +29,7 @@ MAX_PENDING = 1 << 19
 MAX_BLOCKS = 1 << 24
 """Limit on the distinct blocks of one walk: 16 TiB of 1 MiB leaves."""
 
-ShardExpander: TypeAlias = Callable[[CID, Callable[[BlockLoader], Iterator[PBLink]]], Iterable[PBLink]]
+type ShardExpander = Callable[[CID, Callable[[BlockLoader], Iterator[PBLink]]], Iterable[PBLink]]
 """Returns the entries below a HAMT shard, given its CID and a function that reads them."""
 
 PARSE_CACHE_SIZE, MAX_CACHED_BYTES = 8, 64 * 1024

@@ -9,13 +9,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from typing import TypeAlias
 
 from p2pfs import errors
 from p2pfs.formats.ipld import varint
 from p2pfs.formats.ipld.multihash import Buffer
 
-PBLink: TypeAlias = tuple[bytes, bytes, int]
+type PBLink = tuple[bytes, bytes, int]
 """(hash, name, tsize): the undecoded binary CID, the entry's name if any, and the total size of the linked DAG."""
 
 MAX_BLOCK_BYTES = 2 * 1024 * 1024

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from itertools import chain, groupby
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 import mmh3
 
@@ -32,9 +32,9 @@ _PREFIXES = [b"%02X" % bucket for bucket in range(unixfs.FANOUT)]
 
 ALL_HASHES = range(1 << HASH_BITS)
 """The hashes that a root covers, as big-endian numbers. Each bucket has an equal part of those of its shard."""
-HashedLink: TypeAlias = tuple[bytes, bytes, bytes, int]
+type HashedLink = tuple[bytes, bytes, bytes, int]
 """(`name_hash`, name, binary CID, tsize) of an entry."""
-OnBlock: TypeAlias = Callable[[Block, range], object]
+type OnBlock = Callable[[Block, range], object]
 """Gets a block of a directory, and the hashes that it covers."""
 
 

@@ -11,14 +11,14 @@ import contextlib
 import hashlib
 import struct
 from collections.abc import Sequence
-from typing import Literal, TypeAlias
+from typing import Literal
 
 try:
     from p2pfs.formats.ipld import _lanes
 except ImportError:
     _lanes = None  # type: ignore[assignment]
 
-Buffer: TypeAlias = bytes | bytearray | memoryview
+type Buffer = bytes | bytearray | memoryview
 
 LANES = 8
 BLOCK_BYTES = 64

@@ -13,7 +13,6 @@ from __future__ import annotations
 import functools
 import hashlib
 from collections.abc import Sequence
-from typing import TypeAlias
 
 import blake3
 
@@ -34,8 +33,8 @@ DIGEST_SIZES = {SHA2_256: DIGEST_BYTES, BLAKE3: DIGEST_BYTES, SHA2_512: 64}
 MAX_IDENTITY_BYTES = 128
 """The UnixFS specification's limit on data inside a CID."""
 
-Multihash: TypeAlias = bytes
-Buffer: TypeAlias = bytes | bytearray | memoryview
+type Multihash = bytes
+type Buffer = bytes | bytearray | memoryview
 
 _SHA2_256_PREFIX = bytes([SHA2_256, DIGEST_BYTES])
 _BLAKE3_PREFIX = bytes([BLAKE3, DIGEST_BYTES])

@@ -8,7 +8,6 @@ import html
 import inspect
 import json
 import sys
-import types
 import typing
 from http import HTTPStatus
 from typing import Any
@@ -174,7 +173,7 @@ def _schema(hint: Any, components: dict[str, object], is_request: bool = False) 
         return {"type": "array", "items": _schema(inner[0], components, is_request)}
     if origin is dict:
         return {"type": "object", "additionalProperties": _schema(inner[1], components, is_request)}
-    if origin in (types.UnionType, typing.Union):
+    if origin is typing.Union:
         return {"anyOf": [_schema(inner[0], components, is_request), {"type": "null"}]}
     name = hint.__name__ + ("Input" if is_request else "")
     if name not in components:

@@ -10,7 +10,7 @@ import itertools
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from p2pfs import green
 from p2pfs.buckets import encryption, object_lock, rows, transactions
@@ -52,8 +52,6 @@ FOREIGN_ID_CHARS = (32, 36)
 """The lengths of other servers' version IDs. They tell the marker of a deleted version from a mistake."""
 _TURNS = Turns(time.monotonic, green.sleep, green.Event, random.SystemRandom().random)
 """One for the process, since the HTTP API makes a backend for each request."""
-
-T = TypeVar("T")
 
 
 class Listed(NamedTuple):
@@ -122,7 +120,7 @@ class Backend:
         """Commit a transaction, or return False if a row that it depends on has changed."""
         return not isinstance(self._submit(change), RowKey)
 
-    def commit_in_turn(self, subject: RowKey, plan: Callable[[], tuple[Txn, T]]) -> T:
+    def commit_in_turn[T](self, subject: RowKey, plan: Callable[[], tuple[Txn, T]]) -> T:
         """Commit what `plan` makes from the current rows, however many others write them. See `Turns.commit`."""
         if self._rows is self._ledger:
             return _TURNS.commit(subject, plan, self._submit)

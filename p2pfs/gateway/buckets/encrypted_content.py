@@ -36,7 +36,7 @@ class Encryptor:
         self._cipher = Cipher(key, part_binding.new_header(binding))
         self._index = 0
 
-    def chunks(self, plain: ChunkSource, keepalive: Callable[[], None]) -> Generator[bytes, None, None]:
+    def chunks(self, plain: ChunkSource, keepalive: Callable[[], None]) -> Generator[bytes]:
         """Yield encrypted segments. A full segment is held back until more data shows that it is not the last."""
         with contextlib.closing(Backlog(SPOOL)) as backlog:
             for chunk in plain(keepalive):

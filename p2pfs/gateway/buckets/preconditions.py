@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from werkzeug.http import parse_date
 
@@ -13,7 +13,6 @@ from p2pfs.gateway.buckets.object_headers import validator_headers, validators
 from p2pfs.gateway.http.conditional import NOT_MODIFIED, failed_precondition, matches
 from p2pfs.s3_formats.error_codes import S3Error
 
-T = TypeVar("T")
 _CACHE_HEADERS = ("Cache-Control", "Expires")
 """A 304 response repeats these headers (RFC 9110, 15.4.5)."""
 WRITE_CONDITIONS = frozenset(("if-match", "if-none-match"))
@@ -75,7 +74,7 @@ def _parse_date(text: str) -> datetime:
     return (parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).replace(microsecond=0)
 
 
-def _parse(parse: Callable[[str], T], text: str) -> T:
+def _parse[T](parse: Callable[[str], T], text: str) -> T:
     try:
         return parse(text)
     except (ValueError, OverflowError):

@@ -6,11 +6,9 @@ import collections
 import contextlib
 import time
 from collections.abc import Callable, Iterator
-from typing import Generic, TypeVar
 
 from p2pfs import green
 
-T = TypeVar("T")
 MAX_STALE_S = 10.0
 """The maximum time for which removed content is still served."""
 FETCH_WAIT_S = 10.0
@@ -22,7 +20,7 @@ def now_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class TtlCache(Generic[T]):
+class TtlCache[T]:
     """A cache with per-entry expiry and a weight limit. The oldest entries are evicted first."""
 
     def __init__(self, max_weight: int) -> None:

@@ -7,7 +7,6 @@ import tarfile
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain
-from typing import TypeVar
 
 from werkzeug.wrappers import Request, Response
 
@@ -31,7 +30,6 @@ from p2pfs.shares.share_transfer import version_of
 
 _LACKS_CHARSET = re.compile(r"text/(?!html|xml|.*charset=).*[^;\s]", re.IGNORECASE)
 """Browsers and S3 clients upload text so. HTML and XML name their encoding themselves."""
-_Guess = TypeVar("_Guess")
 
 NOTE = "NOT-INCLUDED.txt"
 MAX_NOTED = 1000
@@ -49,7 +47,7 @@ def file_response(request: Request, node: NodeClient, row: FileRow, is_download:
     size = row.size if row.size is not None else node.resolve(str(cid)).size or 0
     read = partial(node.read_plain, row.content(node)) if isinstance(row, EncryptedRow) else partial(node.read, cid)
 
-    def sniff(judge: Callable[[bytes, bool], _Guess]) -> _Guess:
+    def sniff[Guess](judge: Callable[[bytes, bool], Guess]) -> Guess:
         try:
             head = b"".join(read(0, file_names.SNIFF_BYTES))
         except (errors.NotFound, errors.Corrupt) as error:  # a 404 would say that the file was removed

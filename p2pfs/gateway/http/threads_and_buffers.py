@@ -7,7 +7,6 @@ import functools
 import mmap
 import os
 from collections.abc import Callable, Iterator
-from typing import ParamSpec, TypeVar
 
 from p2pfs import green
 from p2pfs.net.bulk_tls import BodyThreads
@@ -16,8 +15,6 @@ from p2pfs.net.pacing.spool import Spool, SpoolLimits
 from p2pfs.protocol.wire import MAX_BLOCK
 
 THREADS = min(16, max(4, os.cpu_count() or 1))
-P = ParamSpec("P")
-T = TypeVar("T")
 LARGE_BUFFERS = 12
 SMALL_BYTES = 64 * 1024
 
@@ -36,7 +33,7 @@ SPOOL = Spool(SpoolLimits(), lambda *job: _pool("compute").run(*job))
 """Holds what waits for this process's slow clients."""
 
 
-def compute(size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+def compute[**P, T](size: int, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Call a function that processes `size` bytes, in a native thread if that is worth the switch."""
     return _pool("compute").run(work, *args, **kwargs) if size >= THREAD_BYTES else work(*args, **kwargs)
 

@@ -10,11 +10,11 @@ import itertools
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache, partial
+from itertools import batched
 
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors, green
-from p2pfs.base.batched import batched
 from p2pfs.formats import delta
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import DAG_PB

@@ -69,13 +69,13 @@ class Feed:
         self._due: dict[str, float] = {}
         self._is_closed = False
 
-    def listen(self, node: NodeClient) -> Generator[bytes, None, None]:
+    def listen(self, node: NodeClient) -> Generator[bytes]:
         """Return a stream of the current state, followed by its changes. Raises Busy."""
         if self._listeners >= MAX_LISTENERS:
             raise errors.Busy(f"{MAX_LISTENERS} dashboards are open at this node; close some")
         return self._listen(node)
 
-    def _listen(self, node: NodeClient) -> Generator[bytes, None, None]:
+    def _listen(self, node: NodeClient) -> Generator[bytes]:
         self._listeners += 1
         if self._listeners == 1:
             self._latest.clear()
@@ -145,7 +145,7 @@ def handle(ctx: RequestContext) -> Response:
     return Response(events, headers=headers, content_type="text/event-stream")
 
 
-def _while_admitted(ctx: RequestContext, events: Generator[bytes, None, None]) -> Iterator[bytes]:
+def _while_admitted(ctx: RequestContext, events: Generator[bytes]) -> Iterator[bytes]:
     with contextlib.closing(events), contextlib.suppress(errors.IdentityRefused):
         for event in events:
             with contextlib.suppress(errors.Unreachable, errors.DeadlinePassed):  # this outage is what it reports

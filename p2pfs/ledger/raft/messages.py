@@ -7,7 +7,7 @@ object. It has at most 1 MiB and may be lost, delayed, duplicated or reordered.
 from __future__ import annotations
 
 import json
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.formats.json_records import Check
@@ -93,7 +93,7 @@ class TimeoutNow(NamedTuple):
     term: int
 
 
-Message: TypeAlias = RequestVote | VoteResponse | AppendEntries | AppendResponse | TimeoutNow
+type Message = RequestVote | VoteResponse | AppendEntries | AppendResponse | TimeoutNow
 _KINDS: dict[str, type[Message]] = {
     "ask": RequestVote, "vote": VoteResponse, "append": AppendEntries, "answer": AppendResponse, "stand": TimeoutNow,
 }

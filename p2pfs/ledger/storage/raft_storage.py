@@ -9,7 +9,7 @@ import contextlib
 import json
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.disks.datadir import (
@@ -31,8 +31,6 @@ from p2pfs.ledger.storage.reader import WriteResult
 from p2pfs.ledger.storage.reserved_space import RESERVE_BYTES, TERM_RESERVE_BYTES, LedgerReserve
 from p2pfs.ledger.storage.transaction_hooks import Rules, Summary
 from p2pfs.ledger.storage.writer import CLEARED_KEY, Ledger
-
-T = TypeVar("T")
 
 FULL_TRANSFER_KEY = "from-nothing"
 """A `meta` key that is `yes` while all rows come from snapshot chunks that started at the first change."""
@@ -270,7 +268,7 @@ class RaftStorage(Ledger):
         outcomes = iter(rejections)
         return rows, [next(outcomes) if it else RowKey(FULL) for it in fits[: min(undecided, default=None)]]
 
-    def _commit(self, job: Callable[[], T], is_synced: bool = True) -> T:
+    def _commit[T](self, job: Callable[[], T], is_synced: bool = True) -> T:
         """Run `job` in a transaction. On a full disk, first reuse SQLite's WAL and then draw on the reserve."""
         if not self._is_dir_marked:
             require_mounted(self.path.parent)

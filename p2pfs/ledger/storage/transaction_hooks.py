@@ -8,16 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from p2pfs.ledger.rows import Overlay, Row, RowKey, Txn
 from p2pfs.ledger.storage.reader import LedgerReader
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, eq=False)
-class Summary(Generic[T]):
+class Summary[T]:
     """A value for each bucket that has rows of these kinds. The ledger keeps it until one of them changes."""
 
     kinds: Collection[str]
@@ -27,7 +25,7 @@ class Summary(Generic[T]):
 class Summarizer(Protocol):
     """See `Ledger.summary`."""
 
-    def __call__(self, summary: Summary[T]) -> Mapping[str, T]: ...  # noqa: D102
+    def __call__[T](self, summary: Summary[T]) -> Mapping[str, T]: ...  # noqa: D102
 
 
 class Batch:

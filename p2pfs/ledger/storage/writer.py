@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.disks import age_clock
@@ -25,8 +25,6 @@ from p2pfs.ledger.storage.ledger_schema import KEY_COLUMNS, with_checksum
 from p2pfs.ledger.storage.reader import PURGED_KEY, STATEMENT_ROWS, DroppedContent, LedgerReader, WriteResult, values
 from p2pfs.ledger.storage.reserved_space import WAL_BYTES
 from p2pfs.ledger.storage.transaction_hooks import Batch, Rules, Summary
-
-T = TypeVar("T")
 
 PURGE_ROWS = 5000
 SPARE_PAGES = 256
@@ -93,7 +91,7 @@ class Ledger(LedgerReader):
             {"level": json.dumps(applied[:-1])} | ({"terms": json.dumps(applied.terms)} if with_terms else {})
         )
 
-    def summary(self, summary: Summary[T]) -> Mapping[str, T]:
+    def summary[T](self, summary: Summary[T]) -> Mapping[str, T]:
         """Return a summary's values by bucket. Only the buckets that have changed are read again."""
         if summary not in self._outdated:
             buckets = {bucket for kind, bucket in self.usage_by_bucket() if kind in summary.kinds}
@@ -103,7 +101,7 @@ class Ledger(LedgerReader):
         self._outdated[summary] = set()
         return self.summaries[summary]
 
-    def is_current(self, summary: Summary[T]) -> bool:
+    def is_current[T](self, summary: Summary[T]) -> bool:
         """Return whether `summaries` has what `summary` would return. Any thread may ask."""
         return self._outdated.get(summary) == set()
 

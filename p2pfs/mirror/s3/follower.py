@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import batched
 
 from p2pfs import errors
-from p2pfs.base.batched import batched
 from p2pfs.buckets.rows import BUCKET, OBJECT, VERSION_KINDS, BucketInfo, bucket_row_key, object_of
 from p2pfs.content.stripes.find_blocks import find_incomplete
 from p2pfs.formats.ipld.cid import CID
@@ -191,7 +191,7 @@ class _BucketRound:
         for batch in batched(keys, BATCH_KEYS):
             self._copy_page(self._list_again(batch))
 
-    def _list_again(self, keys: list[str]) -> Keys:
+    def _list_again(self, keys: Sequence[str]) -> Keys:
         found: Keys = {it: [] for it in keys}
         selected = [it for it in keys if self._copy.mirror.selects(RowKey(OBJECT, self._name, it))]
         for_each(selected, lambda it: found.update({it: self._bucket.versions(it)}), min(len(selected), STREAMS))
@@ -226,7 +226,7 @@ class _BucketRound:
         self._count_lost_parts(plans, downloads)
         return [it for it in due if it.failures]
 
-    def _plan(self, keys: list[str], page: Keys) -> list[KeyPlan]:
+    def _plan(self, keys: Sequence[str], page: Keys) -> list[KeyPlan]:
         return list(self._copy.read(lambda reader: [KeyPlan(reader, self._name, it, page[it]) for it in keys]))
 
     def _without_hidden(self, plans: list[KeyPlan]) -> list[KeyPlan]:
@@ -268,7 +268,7 @@ class _BucketRound:
             self._downloader.encryption(version, details)
             plan.details[version] = details.fields
 
-    def _finish(self, plans: list[KeyPlan], retried: set[KeyPlan]) -> None:
+    def _finish(self, plans: Sequence[KeyPlan], retried: set[KeyPlan]) -> None:
         copy = self._copy
         copy.write(copy.read(lambda reader: [row for it in plans for row in it.remaining(reader, it in retried)]))
         copy.fail({it.row_key: it.reason for it in plans if it.failures})

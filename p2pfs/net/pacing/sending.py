@@ -17,7 +17,7 @@ STALL_S = 1200.0
 A reader at 1 KB/s needs about that long to free enough of the sockets' buffers for us to notice.
 """
 
-Chunks = Generator[bytes | memoryview, None, None]
+Chunks = Generator[bytes | memoryview]
 
 
 class Sink(Protocol):

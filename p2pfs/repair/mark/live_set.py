@@ -11,7 +11,7 @@ import itertools
 import math
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.catalog.pins import Key, Pin
@@ -32,7 +32,6 @@ from p2pfs.repair.mark.mark import PAGE, Marker
 from p2pfs.repair.mark.pin_queue import PinQueue
 from p2pfs.repair.mark.walk import WalkChecks, Walks
 
-T = TypeVar("T")
 MAX_MEMORY_BYTES = 8 * 1024 * 1024
 """Memory limit of the live set, about 200,000 blocks. The rest spills to files in `temp`."""
 SAVE_S = 2.0
@@ -226,7 +225,7 @@ class LiveSet:
         """Like `look_up`, for all blocks of a shard."""
         return self._read(lambda live: live.shard(shard))
 
-    def _read(self, read: Callable[[LiveBlocks], T]) -> T:
+    def _read[T](self, read: Callable[[LiveBlocks], T]) -> T:
         while (live_blocks := self.blocks) is not None:
             found = read(live_blocks)
             if live_blocks is self.blocks:  # a table that a walk has replaced is empty

@@ -8,7 +8,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -19,7 +18,6 @@ from devtools.harness.s3 import S3Client, S3Response
 from p2pfs import Client
 from p2pfs.buckets.fair_commits import MAX_WAIT_S
 
-T = TypeVar("T")
 LOCKABLE = {"x-amz-bucket-object-lock-enabled": "true"}
 TAGS = b"<Tagging><TagSet><Tag><Key>a</Key><Value>%d</Value></Tag></TagSet></Tagging>"
 
@@ -35,7 +33,7 @@ def client(served: tuple[Cluster, list[int]]) -> S3Client:
     return S3Client(served[1])
 
 
-def together(count: int, run: Callable[[int], T]) -> list[T]:
+def together[T](count: int, run: Callable[[int], T]) -> list[T]:
     with ThreadPoolExecutor(count) as threads:
         return list(threads.map(run, range(count)))
 

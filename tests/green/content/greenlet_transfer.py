@@ -12,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TypeVar
 
 import pytest
 
@@ -36,7 +35,6 @@ from tests.green.trickle import Trickle
 from tests.green.world import ScriptedCluster, block_owned_by_others, ignore_token
 from tests.unit.formats.ipld.dags import BlockDict, add_file
 
-T = TypeVar("T")
 MIB = 1024 * 1024
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import pytest
 
@@ -21,7 +21,6 @@ from p2pfs.ledger.rows import ABSENT, EXISTS, Row, RowKey, Txn
 from p2pfs.ledger.storage.raft_storage import RaftStorage, encode_command
 from p2pfs.node.ledger_rules import ledger_rules
 
-T = TypeVar("T")
 NOW = 1000 * DAY_MS
 RULE = {"id": "r", "prefix": "tmp/", "is_enabled": True, "expire_days": 30, "abort_days": 2}
 
@@ -41,7 +40,7 @@ class FakeRaftNode:
     def watched(self, summary):
         return self.ledger.summary(summary)
 
-    def read(self, query: Callable[[RaftStorage], T]) -> T:
+    def read[T](self, query: Callable[[RaftStorage], T]) -> T:
         return query(self.ledger)
 
     @property

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2pfs.disks.index.live_block import LiveBlock
-from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, multihash, shard_of
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.formats.placement import SHARDS
 from p2pfs.repair import resync_queue
 from p2pfs.repair.resync_queue import ZERO_AMOUNT, Amount, ResyncQueue
@@ -92,7 +92,7 @@ def test_untracked_overflow_is_counted(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def in_part(part: int, number: int = 0) -> LiveBlock:
-    return LiveBlock(Multihash(b"\x12\x20" + (part << 244 | number).to_bytes(32, "big")), 2, 10, False)
+    return LiveBlock(b"\x12\x20" + (part << 244 | number).to_bytes(32, "big"), 2, 10, False)
 
 
 def compare(queue: ResyncQueue, missing: list[LiveBlock]) -> None:

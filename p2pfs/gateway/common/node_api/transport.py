@@ -10,7 +10,7 @@ from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.net.client_connection import ResponseStream
 from p2pfs.protocol import wire
-from p2pfs.protocol.verbs import Request, Response, Streaming, Verb
+from p2pfs.protocol.verbs import Streaming, Verb
 
 
 class Transport:
@@ -19,12 +19,14 @@ class Transport:
     def __init__(self, calls: Calls, deadline: Callable[[], Deadline]) -> None:
         self.calls, self.deadline = calls, deadline
 
-    def call(self, verb: Verb[Request, Response], request: Request, content: bytes | None = None) -> Response:
+    def call[Request, Response](
+        self, verb: Verb[Request, Response], request: Request, content: bytes | None = None
+    ) -> Response:
         """See `Calls.call`."""
         return self.calls.call(self.deadline(), verb, request, content)
 
     @contextmanager
-    def stream(self, verb: Streaming[Request, bytes, Any], request: Request) -> Iterator[ResponseStream]:
+    def stream[Request](self, verb: Streaming[Request, bytes, Any], request: Request) -> Iterator[ResponseStream]:
         """Send a streaming request, and hold its connection while the caller reads the response."""
         words, body = wire.encode_request(verb, request)
         with self.calls.pool.connection(self.deadline()) as connection:

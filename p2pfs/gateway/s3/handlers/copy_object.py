@@ -118,7 +118,7 @@ def copy_range(
     read = reader(request, obj, _source_key(request, obj))
     hasher = ALGORITHMS[algorithm].new() if algorithm else None
 
-    def chunks(_: Any) -> Generator[bytes, None, None]:
+    def chunks(_: Any) -> Generator[bytes]:
         for chunk in read(span.start, len(span)) if span else ():
             if hasher is not None:
                 compute(len(chunk), hasher.update, chunk)

@@ -7,7 +7,7 @@ import json
 import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import pytest
 
@@ -20,8 +20,6 @@ from p2pfs.disks.datadir import prepare_data_dir
 from p2pfs.ledger.rows import FULL, RowKey, Txn
 from p2pfs.net.webhook_client import NotAccepted, WebhookClient
 from tests.unit.buckets.events.outbox_table import Table, put, settings
-
-T = TypeVar("T")
 
 
 class Leader:
@@ -52,7 +50,7 @@ class Leader:
     def has_applied(self, seq: int) -> bool:
         return True
 
-    def read(self, query: Callable[[Table], T]) -> T:
+    def read[T](self, query: Callable[[Table], T]) -> T:
         return query(self.ledger)
 
     def commit_as_leader(self, changes: list[Txn]) -> list[RowKey | int]:
