@@ -3,8 +3,6 @@
 Nothing is simulated: it uses three `p2pfs-node` processes, TLS, the local disk and SIGKILL.
 """
 
-from __future__ import annotations
-
 import filecmp
 import hashlib
 import os

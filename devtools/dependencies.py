@@ -6,8 +6,6 @@
 Each uses its own environment below .deps.
 """
 
-from __future__ import annotations
-
 import configparser
 import subprocess
 import sys

@@ -19,8 +19,6 @@ the machine, so a replay repeats the choices but not the exact state.
 Exit codes: 0 if nothing was lost; 1 otherwise, in which case the seed and evidence are printed and the folder is kept.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

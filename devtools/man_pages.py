@@ -1,7 +1,5 @@
 """Generates the man pages from the programs' own usage and option tables. `devtools.write_share` writes them out."""
 
-from __future__ import annotations
-
 import datetime
 import re
 import textwrap

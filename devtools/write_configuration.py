@@ -1,7 +1,5 @@
 """Prints docs/CONFIGURATION.md from the table of options."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterator

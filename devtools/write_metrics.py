@@ -1,7 +1,5 @@
 """`python -m devtools.write_metrics` prints docs/METRICS.md."""
 
-from __future__ import annotations
-
 import textwrap
 
 from p2pfs import metrics

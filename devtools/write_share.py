@@ -1,7 +1,5 @@
 """Writes the man pages and shell completions that are installed below `share` to conf/share (`make reference`)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from devtools import man_pages

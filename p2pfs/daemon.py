@@ -4,8 +4,6 @@
 interval is left unchanged, because values from 0.5 to 20 ms make no difference.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import faulthandler
@@ -20,8 +18,9 @@ import resource
 import signal
 import sys
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit
+lazy import sqlite3
 
 import docopt
 
@@ -34,9 +33,14 @@ from p2pfs.config.loading import PROVISION_VARIABLES
 from p2pfs.config.value_types import is_wildcard
 from p2pfs.protocol.invitation import MAX_TEXT
 from p2pfs.version import VERSION
-
-if TYPE_CHECKING:
-    from p2pfs.node.node import Node
+lazy from p2pfs.node.node import Node
+lazy from p2pfs.setup import minio_variables, s3_quickstart
+lazy from p2pfs.setup.accept import accept
+lazy from p2pfs.setup.init import init
+lazy from p2pfs.setup.join import join
+lazy from p2pfs.setup.one_machine import setup
+lazy from p2pfs.setup.restore import RestoreRequest, restore, restore_machine
+lazy from p2pfs.setup.system_service import install
 
 log = logging.getLogger(__name__)
 
@@ -194,9 +198,6 @@ def _help_page(verb: str) -> str:
 
 
 def _change_system(verb: str, words: list[str]) -> None:
-    from p2pfs.setup.one_machine import setup
-    from p2pfs.setup.system_service import install
-
     for line in (install if verb == "install" else setup)(words):
         _write_stdout(f"{line}\n", needs_reader=False)  # `| head` must not leave the work half done
 
@@ -228,26 +229,18 @@ def _command(arguments: dict[str, Any]) -> None:
     if arguments["s3"]:
         _run_for_s3(arguments["--data"], overrides)
     elif arguments["init"]:
-        from p2pfs.setup.init import init
-
         _write_lines(init(path or "node.ini", overrides, arguments["--yes"]))
     elif arguments["join"]:
-        from p2pfs.setup.join import join
-
         if (token := arguments["TOKEN"]) in (None, "-"):
             token = terminal.ask_secret("The token of `p2pfs-cli invite` (not shown): ", MAX_TEXT)
         _write_lines(join(token, path or "node.ini", overrides, is_confirmed=arguments["--yes"]))
     elif arguments["restore"]:
-        from p2pfs.setup.restore import RestoreRequest, restore, restore_machine
-
         request = RestoreRequest(
             arguments["--data"], arguments["DISK"], arguments["--kit"], arguments["--passphrase-file"], overrides,
             arguments["--host"], arguments["--yes"],
         )
         _write_lines(restore_machine(request) if path is None else restore(path, overrides, arguments["--yes"]))
     elif arguments["accept"]:
-        from p2pfs.setup.accept import accept
-
         _write_lines(accept(arguments["--node"], arguments["--clock"], arguments["--yes"]))
     elif arguments["--new-secret"]:
         _write_stdout(new_secret() + "\n")
@@ -315,8 +308,6 @@ def _write_lines(lines: Iterable[str]) -> None:
 
 
 def _run_for_s3(folder: str, overrides: list[str]) -> None:
-    from p2pfs.setup import minio_variables, s3_quickstart
-
     webhooks = minio_variables.pop_webhooks(os.environ)
     requested = s3_quickstart.pop_settings(os.environ)
     path = s3_quickstart.ensure_node(folder, overrides, requested.ignored)
@@ -367,8 +358,6 @@ def _run(
     _raise_fd_limit(config.node.max_connections)
     if config.node.always_on == "no":  # someone works at this machine; the priority of I/O follows that of the CPU
         os.nice(PART_TIME_NICENESS)
-    from p2pfs.node.node import Node  # imported late: other modes start faster and need no patching
-
     node = Node(config, is_key_replaced, lambda: daemon.reload())
     daemon: Daemon = Daemon(node, config, lambda: load(path, overrides), Notifier(), on_ready)
     daemon.run()
@@ -376,8 +365,6 @@ def _run(
 
 def _check_sqlite() -> None:
     """Reject an old SQLite at startup; otherwise some statement would fail, perhaps days later."""
-    import sqlite3
-
     if sqlite3.sqlite_version_info < MIN_SQLITE:
         raise errors.Refused(
             f"needs SQLite {'.'.join(map(str, MIN_SQLITE))} or newer, and {sys.executable} uses "

@@ -10,8 +10,6 @@ Each class defines four attributes, so that they are decided in one place:
 A message says what happened, to what, and what to do about it.
 """
 
-from __future__ import annotations
-
 
 class P2pfsError(Exception):
     """Base class of all p2pfs errors; never raised directly."""

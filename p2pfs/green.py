@@ -13,8 +13,6 @@ This module supports these rules:
 - Every wait has a deadline.
 """
 
-from __future__ import annotations
-
 import _queue
 import collections
 import contextlib

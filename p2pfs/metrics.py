@@ -5,17 +5,15 @@ would add a tenth to a node's startup time. Labels (verbs, outcomes, states, kin
 whatever clients send.
 """
 
-from __future__ import annotations
-
 import bisect
 import collections
 import functools
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
-if TYPE_CHECKING:
-    from prometheus_client.core import Metric as Family
+lazy from prometheus_client import CollectorRegistry, ProcessCollector, core, generate_latest
+lazy from prometheus_client.core import Metric as Family
 
 LATENCY_BUCKETS_S = (0.001, 0.005, 0.025, 0.1, 0.5, 2.5, 10.0, 60.0)
 """Histogram buckets of `request_seconds`, ranging from a cached block to a file of several gigabytes."""
@@ -369,8 +367,6 @@ class _Collector:
 
     def collect(self) -> Iterator[Family]:
         """Yield the metric families in the order of `table`."""
-        from prometheus_client import core
-
         kinds: dict[str, Any] = {
             "counter": core.CounterMetricFamily,
             "gauge": core.GaugeMetricFamily,
@@ -387,8 +383,6 @@ class _Collector:
 
 def render() -> bytes:
     """Return all metrics in the Prometheus text format."""
-    from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
-
     registry = CollectorRegistry()
     ProcessCollector("p2pfs", registry=registry)  # node_exporter rejects these metrics without a prefix
     registry.register(_Collector(_all_metrics()))

@@ -3,8 +3,6 @@
 Threads stay native, because they do disk I/O and hashing.
 """
 
-from __future__ import annotations
-
 import os
 import posix
 import stat

@@ -4,8 +4,6 @@
 display.
 """
 
-from __future__ import annotations
-
 import re
 import time
 

@@ -1,7 +1,5 @@
 """The interface of a node's background work, after Garage's `Worker` (docs/internals/RUNTIME.md#workers)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from p2pfs import green

@@ -4,8 +4,6 @@ Hypothesis has no deadline, since a busy machine is not a bug and pytest's timeo
 deterministic, so a failure is due to the change under test; `make check` searches for new ones.
 """
 
-from __future__ import annotations
-
 import atexit
 import gc
 import os

@@ -1,7 +1,5 @@
 """Reads the pages in docs/."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A small OpenID provider on loopback, which tests can make misbehave."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import functools

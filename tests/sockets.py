@@ -3,8 +3,6 @@
 The same tests run on plain threads and, in a monkey-patched process, on greenlets (tests/wire/test_on_greenlets.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import queue

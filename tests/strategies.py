@@ -1,7 +1,5 @@
 """Hypothesis strategies that several tests share."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from p2pfs.cluster.swim.member import MAX_CAPACITY, MAX_INCARNATION, STATES, Member

@@ -1,7 +1,5 @@
 """Checks the documentation against the code."""
 
-from __future__ import annotations
-
 import configparser
 import importlib
 import re

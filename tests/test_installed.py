@@ -1,8 +1,6 @@
 """Tests that p2pfs, installed by pip from a wheel, an sdist or git, runs outside the checkout and has its system files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """Checks the imports against the structure in docs/internals/ARCHITECTURE.md."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import graphlib

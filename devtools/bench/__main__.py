@@ -7,8 +7,6 @@ minimum and maximum. `CPU s` covers all nodes and the client. `node` and `client
 `node`, the highest of any node). The goals apply to the full size (1024).
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import shutil

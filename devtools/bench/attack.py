@@ -1,7 +1,5 @@
 """Benchmarks a well-behaved client while its node is under attack, compared with no attack."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Benchmarks one audit pass over many small blocks, written directly to a node's data directory. Slow."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import threading

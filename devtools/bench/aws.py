@@ -1,7 +1,5 @@
 """Benchmarks multipart transfers of a large object with the aws command, against p2pfs and SeaweedFS."""
 
-from __future__ import annotations
-
 import filecmp
 import os
 from pathlib import Path

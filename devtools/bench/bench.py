@@ -1,7 +1,5 @@
 """State and helpers shared by all benchmarks: sizes, the working directory, clusters and the result table."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

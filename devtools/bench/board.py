@@ -1,7 +1,5 @@
 """Measures the memory of a backup on a node that finds a limit of 512 MiB. The limit is shown to it, not enforced."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Benchmarks objects of a few leaves beside version 0.8.0, which did not cut any: their space, PUTs and GETs."""
 
-from __future__ import annotations
-
 import contextlib
 import statistics
 from collections.abc import Iterator

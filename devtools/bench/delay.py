@@ -4,8 +4,6 @@ Both replicas of each block are on the first two nodes. A store on the first the
 a get on the last fetches it over two.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Benchmarks client-side encryption against plaintext transfers, on one node and in the same minute."""
 
-from __future__ import annotations
-
 import statistics
 from pathlib import Path
 

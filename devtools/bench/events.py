@@ -1,7 +1,5 @@
 """Benchmarks event notifications: what a dead webhook costs writers, and how fast its backlog is delivered."""
 
-from __future__ import annotations
-
 import itertools
 import time
 

@@ -1,7 +1,5 @@
 """Benchmarks Raft failover: how long S3 clients wait when the leader is killed, freezes or has a slow disk."""
 
-from __future__ import annotations
-
 import os
 import signal
 import statistics

@@ -1,7 +1,5 @@
 """Benchmarks the memory of one node that serves four clients concurrently."""
 
-from __future__ import annotations
-
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Benchmarks what must not grow with file size: time per byte and memory. Slow."""
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

@@ -1,7 +1,5 @@
 """Benchmarks on simulated hard disks (`devtools/harness/slow_disk.py`). They need root."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

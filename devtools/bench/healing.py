@@ -1,7 +1,5 @@
 """Benchmarks repair after one of five nodes is lost permanently: its duration and its effect on reads. Slow."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import statistics

@@ -4,8 +4,6 @@ Run in place of `bin/p2pfs-node`, this module is a node whose event loop also se
 socket in between. docs/internals/RUNTIME.md has the results.
 """
 
-from __future__ import annotations
-
 if __name__ == "__main__":
     import sys
 

@@ -1,7 +1,5 @@
 """Reference measurements of the machine itself, and preparations needed before anything is timed."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket

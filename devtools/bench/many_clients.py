@@ -5,8 +5,6 @@ its own connection and output file. `python -m devtools.bench.many_clients SOCKE
 process.
 """
 
-from __future__ import annotations
-
 import hashlib
 import statistics
 import subprocess

@@ -1,7 +1,5 @@
 """Benchmarks everyday operations on many files and many names."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

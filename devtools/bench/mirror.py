@@ -1,7 +1,5 @@
 """Benchmarks a mirror of another cluster. Each has one node."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

@@ -1,7 +1,5 @@
 """A move from MinIO by a mirror, against `rclone sync` from the same MinIO to another new node."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Reads through a mount of a bucket on one node, against `get` and against `rclone mount` of the same bucket."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Benchmarks a single node: durable store, verified get, and their memory use."""
 
-from __future__ import annotations
-
 import statistics
 
 from devtools.bench.bench import Bench, cli

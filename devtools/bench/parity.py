@@ -1,7 +1,5 @@
 """Benchmarks the erasure code 4+2: its speed against three replicas, its space, and what a repair reads."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import random

@@ -1,7 +1,5 @@
 """Measures what one machine with four disks uses while no client does anything."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Benchmarks the work that the Raft leader does for every new object of a cluster, however many nodes it has."""
 
-from __future__ import annotations
-
 import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

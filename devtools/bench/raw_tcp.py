@@ -5,8 +5,6 @@
 prints the seconds. With `each` instead of `all`, it waits after every block.
 """
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

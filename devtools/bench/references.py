@@ -1,7 +1,5 @@
 """Benchmarks that need no node: loopback throughput and computing a CID."""
 
-from __future__ import annotations
-
 import sys
 
 from devtools.bench.bench import Bench

@@ -1,7 +1,5 @@
 """Benchmarks on XFS, where a stored file and its blocks share disk space through reflinks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from devtools.bench.bench import Bench, cli

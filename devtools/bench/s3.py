@@ -1,7 +1,5 @@
 """Benchmarks the S3 gateway: small objects from many clients, and listings of a large bucket."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Benchmarks S3 requests with SSE-S3. Each alternates with the same request without encryption, on the same nodes."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from functools import partial

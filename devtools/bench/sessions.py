@@ -1,7 +1,5 @@
 """Benchmarks what temporary credentials add to the server's CPU time for a small GET."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

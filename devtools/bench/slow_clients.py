@@ -1,7 +1,5 @@
 """Benchmarks a fast S3 client on a node that also serves 1,000 uploads and 1,000 downloads at 8 KB/s."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import random

@@ -1,7 +1,5 @@
 """Benchmarks storing and getting a directory of 10,000 files of 4 KiB."""
 
-from __future__ import annotations
-
 from devtools.bench.bench import Bench, cli, count_leaves, far_cluster
 from devtools.bench.machine import copy_tree_s
 from devtools.bench.table import Goal, Series

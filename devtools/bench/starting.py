@@ -1,7 +1,5 @@
 """Benchmarks the startup time of a node and of a CLI command."""
 
-from __future__ import annotations
-
 import sys
 
 from devtools.bench.bench import Bench, cli

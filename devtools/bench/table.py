@@ -1,7 +1,5 @@
 """The benchmark's result table, in which each figure is compared with a goal and a reference."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field

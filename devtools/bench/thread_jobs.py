@@ -4,8 +4,6 @@ The count needs an idle machine. On a busy one, sockets move less in each job, b
 work falls into each request.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Benchmarks three nodes with two replicas and TLS."""
 
-from __future__ import annotations
-
 import statistics
 import time
 

@@ -1,7 +1,5 @@
 """Benchmarks the HTTP gateway: downloads compared with nginx, many clients, idle clients, and its cost when unused."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

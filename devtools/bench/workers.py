@@ -8,8 +8,6 @@ share a block store and its locks could reach.
 `python -m devtools.bench.workers DATA_DIR FILE NUMBER COUNT THREADS` runs one process of the leaf benchmark.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -8,8 +8,6 @@ small disk. Otherwise all nodes use loopback, and faults that need more are skip
 give the same fault plan (--plan prints it) and the same client choices.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

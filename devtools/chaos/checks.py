@@ -1,7 +1,5 @@
 """The checks during and after a chaos run: resource usage, self-healing, and the contents of the disks."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -4,8 +4,6 @@ Each path in `[storage] disks` is a symbolic link to a drive, or to an empty dir
 a mount, a link needs no root, and it also changes inside the node's own mount namespace.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -7,8 +7,6 @@ Damage that could lose acknowledged bucket changes when combined with a transien
 excludes transient faults while it runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

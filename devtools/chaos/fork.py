@@ -5,8 +5,6 @@ acknowledges other objects together with the voters that missed the first ones. 
 other ledger clients are paused meanwhile. Their earlier writes must survive.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

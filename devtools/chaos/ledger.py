@@ -3,8 +3,6 @@
 `devtools/harness/linearizability.py` checks it at the end. A failed operation may have taken effect, then or later.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import threading

@@ -5,8 +5,6 @@ EXPIRING each version is written once and must survive, because its retention en
 In two more buckets, clients race with versions, locks, tags and multipart uploads (`devtools/harness/key_clients.py`).
 """
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import random

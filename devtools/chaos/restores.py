@@ -1,7 +1,5 @@
 """Restores older copies of a node's files, either detectably or undetectably for the node."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from pathlib import Path

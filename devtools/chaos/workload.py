@@ -5,8 +5,6 @@ During that time it must be readable and intact within `READ_TIMEOUT_S`. If the 
 lost its response or ran during a fault, the key becomes "unknown" and nothing is expected of it.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import random

@@ -4,8 +4,6 @@ Without root or `ip netns`, all nodes use loopback and plain directories, and fa
 remark. A node's S3 clients act as if on its machine: they use its namespace and its clock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

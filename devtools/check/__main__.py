@@ -12,8 +12,6 @@ Options:
 Logs and results are in .check/COMMIT. Exit code 0: the chosen steps have passed on this commit.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import fcntl

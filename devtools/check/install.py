@@ -1,7 +1,5 @@
 """Installs what CI or a step of `make check` needs, if it is missing. `python -m devtools.check.install` does CI's."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import shutil

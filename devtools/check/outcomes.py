@@ -1,7 +1,5 @@
 """A file of outcomes, one JSON line for each finished test or command. It survives a kill at any moment."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

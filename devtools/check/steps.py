@@ -1,7 +1,5 @@
 """The steps of `make check`, shortest first."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

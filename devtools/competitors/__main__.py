@@ -12,8 +12,6 @@ So is `--jobs=hard-disks`: p2pfs, minio or previous-disks on four simulated hard
 Programs are taken from .peers or PATH. With any system but p2pfs, the run needs root or user namespaces.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """The base class for the systems in the comparison."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

@@ -1,7 +1,5 @@
 """The conditions under which all daemons of a run start: without SHA extensions, or with their CPU time profiled."""
 
-from __future__ import annotations
-
 import collections
 import json
 import os

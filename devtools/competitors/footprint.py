@@ -1,7 +1,5 @@
 """What objects of each size cost on the disks: space, files and bytes written."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Garage: three nodes in three zones."""
 
-from __future__ import annotations
-
 import functools
 import secrets
 from pathlib import Path

@@ -4,8 +4,6 @@ A figure is the rate that the disks allow: the bytes over the time that they hav
 speed, so that they are the limit, as on a machine with more cores.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

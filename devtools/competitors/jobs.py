@@ -1,7 +1,5 @@
 """The jobs of the comparison. Each checks what it stored or read, so that an error yields no figure."""
 
-from __future__ import annotations
-
 import contextlib
 import filecmp
 import json

@@ -1,7 +1,5 @@
 """MinIO: three servers with one drive each, or one with four."""
 
-from __future__ import annotations
-
 import shutil
 
 from devtools.competitors.base import BUCKET, DISKS, NODES, Competitor, Features

@@ -3,8 +3,6 @@
 The other systems can then reach nothing but each other, and MinIO gets an address that is not a loopback address.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """p2pfs itself, as one of the systems in the comparison."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from pathlib import Path

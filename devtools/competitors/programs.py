@@ -1,7 +1,5 @@
 """Finds and installs the programs that the comparison and `make check` run."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import venv

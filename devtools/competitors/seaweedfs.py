@@ -1,7 +1,5 @@
 """SeaweedFS: a master, three volume servers, a filer and an S3 gateway."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The results of the comparison: a table of figures, and one of ratios beside the wanted values."""
 
-from __future__ import annotations
-
 import statistics
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field

@@ -7,8 +7,6 @@ of the tool's directory. A busy machine slows all tools, so trust bytes, CPU sec
 downloaded releases for later runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -3,8 +3,6 @@
 Generated series depend only on a seed. Downloaded series are fixed releases, which registries do not change.
 """
 
-from __future__ import annotations
-
 import gzip
 import mmap
 import os

@@ -1,7 +1,5 @@
 """The tools under comparison: p2pfs with a given chunker, restic and borg. Each reports its disk usage and time."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

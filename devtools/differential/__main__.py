@@ -11,8 +11,6 @@ Options:
 Exit code 1: there is such a difference, or minio is not on PATH.
 """
 
-from __future__ import annotations
-
 import shutil
 import sys
 import tempfile

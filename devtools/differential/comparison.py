@@ -1,7 +1,5 @@
 """Compares the responses of p2pfs with MinIO's transcript of a sequence, and saves and loads such transcripts."""
 
-from __future__ import annotations
-
 import json
 import lzma
 import re

@@ -4,8 +4,6 @@ Quotations come from botocore's S3 model, which contains the reference's text, a
 without a quotation says what the reference leaves open.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 ANY, SOME = ".*", ".+"

@@ -5,8 +5,6 @@ references to earlier steps: `<version 7>` is the version ID in the response to 
 `<upload 7>`.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """Compares sessions with MinIO's: the calls of STS, damaged credentials, and each request under each session policy."""
 
-from __future__ import annotations
-
 import json
 import lzma
 import re

@@ -4,8 +4,6 @@ A response becomes fields: `status` (with any error code), each header by name a
 and message texts, which always differ between servers, are replaced or omitted.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import re

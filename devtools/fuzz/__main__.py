@@ -9,8 +9,6 @@ Without a TARGET, all are fuzzed in turn. Found inputs are kept in the folder an
 failed; the input is saved, and that target is not fuzzed any further.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

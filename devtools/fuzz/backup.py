@@ -1,7 +1,5 @@
 """Fuzz targets for bucket backups: the lines of a ledger dump, a whole dump, and the rows that a client loads."""
 
-from __future__ import annotations
-
 import io
 import json
 

@@ -1,7 +1,5 @@
 """Fuzz targets for untrusted content: CIDs, blocks, DAGs and CARs."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable
 from itertools import islice

@@ -1,7 +1,5 @@
 """Fuzz targets for sessions, calls of STS, tokens with a name, and the values of `[oidc]`."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 from typing import Any

@@ -1,7 +1,5 @@
 """Fuzz targets for the file of `apply`, and for the settings of its buckets."""
 
-from __future__ import annotations
-
 from p2pfs.admin.declared_buckets import DeclaredBucket, warnings
 from p2pfs.admin.verbs import SETTINGS, Declaration
 from p2pfs.base import ini

@@ -1,7 +1,5 @@
 """Targets for what the two ends say about versions of a file."""
 
-from __future__ import annotations
-
 from p2pfs.formats import delta
 from p2pfs.formats.delta import Chunk, FileRanges
 from p2pfs.protocol import wire

@@ -1,7 +1,5 @@
 """Fuzz targets for encrypted content: links, the segments of an encrypted stream, and directory indexes."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.buckets.master_keys import key_text, registry

@@ -1,7 +1,5 @@
 """Fuzz targets for certificates, and for files that users, other programs or a failing disk may have altered."""
 
-from __future__ import annotations
-
 import json
 import logging
 import tempfile

@@ -1,7 +1,5 @@
 """Fuzz targets for HTTP requests to the gateway."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ Without atheris, the inputs are random mutations of the corpus.
 `python -m devtools.fuzz.guided TARGET FOLDER` adds the found inputs that increase coverage to the corpus in tests/.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import importlib.util

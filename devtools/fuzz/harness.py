@@ -1,7 +1,5 @@
 """Defines a fuzz target and runs one input, enforcing the invariants of every parser of untrusted bytes."""
 
-from __future__ import annotations
-
 import resource
 import signal
 import time

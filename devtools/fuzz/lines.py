@@ -1,7 +1,5 @@
 """Fuzz targets for the wire protocol: single lines, and whole connections from the server's and the client's side."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Fuzz targets for the bodies of requests and responses."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """Fuzz targets for MinIO's IAM export."""
 
-from __future__ import annotations
-
 import contextlib
 
 from p2pfs import errors

@@ -1,7 +1,5 @@
 """Fuzz targets for what a mirror receives from its source."""
 
-from __future__ import annotations
-
 from p2pfs import errors
 from p2pfs.ledger.rows import Row
 from p2pfs.mirror.source_rows import checked

@@ -1,7 +1,5 @@
 """Generates seeded mutations of a corpus without coverage guidance, for `make test` and when atheris is missing."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """Fuzz targets for S3 requests. A request head is written as `METHOD TARGET`, followed by `name: value` lines."""
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Fuzz targets for the listings and settings that a mirror reads from an S3 server."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import cast
 

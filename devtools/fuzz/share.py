@@ -1,7 +1,5 @@
 """Fuzz targets for downloads from share links."""
 
-from __future__ import annotations
-
 import io
 
 from p2pfs.client.share import http_reader

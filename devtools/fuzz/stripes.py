@@ -1,7 +1,5 @@
 """Fuzz targets for erasure coding: the stripe map, a record's coding, and the messages about stripes."""
 
-from __future__ import annotations
-
 from p2pfs.cluster.former_block_verbs import parse_run
 from p2pfs.content.stripes.rules import decisions
 from p2pfs.formats.ipld.cid import CID, DAG_JSON

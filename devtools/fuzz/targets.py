@@ -4,8 +4,6 @@ tests/corpus.
 A row has the name, the parser, the allowed errors, the invariant check, the dictionary and the longest input.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from devtools.fuzz import (

@@ -1,7 +1,5 @@
 """A request body in memory, for the gateway's decoders."""
 
-from __future__ import annotations
-
 import io
 
 

@@ -4,8 +4,6 @@
 killed. Attacks by a member use a valid cluster certificate.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import itertools

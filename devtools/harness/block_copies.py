@@ -1,7 +1,5 @@
 """Finds, damages and removes the blocks in a directory, packed or not. It follows STORE.md, and uses no p2pfs code."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Headless Chromium and Firefox from Debian, for testing the console and taking screenshots."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

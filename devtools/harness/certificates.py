@@ -1,7 +1,5 @@
 """Makes a certificate for a gateway on loopback."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

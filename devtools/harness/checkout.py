@@ -1,7 +1,5 @@
 """Extracts the source tree of a released commit from this repository's history."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

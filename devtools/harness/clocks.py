@@ -7,8 +7,6 @@
 The monotonic clocks and the times of files stay real, as when an operator or NTP sets the date.
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from devtools.harness.cluster import Node

@@ -5,8 +5,6 @@
         cluster[1].kill()
 """
 
-from __future__ import annotations
-
 import atexit
 import collections
 import contextlib

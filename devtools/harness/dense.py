@@ -1,7 +1,5 @@
 """Content that falls into one shard. A few hundred objects then make it as dense as a million make all."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import os

@@ -6,8 +6,6 @@ them. Nodes may be running, but the result is then not an atomic snapshot. Stop 
 It parses stripe maps itself, and finds out what a stripe survives by trying every set of losses.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import hashlib

@@ -4,8 +4,6 @@ Imports dominate the startup of a node or a short command. The forked process ru
 of the caller. This is for tests only: benchmarks and demos start processes the normal way.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import ctypes

@@ -1,7 +1,5 @@
 """S3 clients that race on a few keys with every kind of request, and the check of their history (`key_model.py`)."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import random

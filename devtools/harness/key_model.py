@@ -4,8 +4,6 @@ It follows Amazon's reference and shares no code with p2pfs. A result is a value
 model does not give makes a history non-linearizable. `key_clients.py` records the histories.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from dataclasses import dataclass

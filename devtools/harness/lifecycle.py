@@ -1,7 +1,5 @@
 """A base class for resources that are always closed, even if they only partly started."""
 
-from __future__ import annotations
-
 import abc
 from typing import Self
 

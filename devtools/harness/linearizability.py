@@ -4,8 +4,6 @@ The search is that of Wing and Gong ("Testing and Verifying Concurrent Objects",
 ("Testing for Linearizability", 2017). Like porcupine, it checks one key at a time.
 """
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

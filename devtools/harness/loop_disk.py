@@ -1,7 +1,5 @@
 """Mounts a small file system from an image file, to test features that only some file systems have."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

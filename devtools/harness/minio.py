@@ -1,7 +1,5 @@
 """Runs a real MinIO on loopback, for comparisons and migration tests, with the access key of `devtools.harness.s3`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

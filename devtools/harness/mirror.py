@@ -1,7 +1,5 @@
 """Separate clusters, of which one mirrors another."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import tempfile

@@ -1,7 +1,5 @@
 """Bridged network namespaces whose links can be cut or slowed while processes run inside them."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

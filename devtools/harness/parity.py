@@ -1,7 +1,5 @@
 """Compares what `status` says about stripes with a census of the running nodes' disks."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import time

@@ -1,7 +1,5 @@
 """Descriptors of processes, also for a Python without `os.pidfd_open`, such as conda-forge's."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

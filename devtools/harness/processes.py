@@ -1,7 +1,5 @@
 """Measures the time, CPU and memory of a command and of the daemons that serve it, including their children."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

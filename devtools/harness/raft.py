@@ -1,7 +1,5 @@
 """Helpers for tests and `make chaos`: clusters that serve S3, queries about their Raft group, and fault injection."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """A TCP relay on loopback that counts what crosses it, TLS included, and can cut the line."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import select

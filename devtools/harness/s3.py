@@ -1,7 +1,5 @@
 """Helpers for S3 tests and benchmarks: a cluster that serves S3, and a client that signs with AWS SigV4."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """S3 servers as the sources of mirrors, and a proxy on loopback that gives them faults."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

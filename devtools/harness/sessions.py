@@ -1,7 +1,5 @@
 """Calls STS on loopback, signs S3 requests with sessions, and writes session policies."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """HTTP clients on slow lines. One thread moves any number of them at a fixed rate."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import socket

@@ -8,8 +8,6 @@ The disk serves one request at a time in the order of arrival. Unlike a real one
 answers writes early from a cache. Its content is kept in memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import fcntl

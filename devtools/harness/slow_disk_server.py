@@ -4,8 +4,6 @@ It speaks the kernel's protocol (linux/fuse.h) itself, since it needs only six o
 command, and is answered with the counters. When that input ends, for whatever reason, the disk is unmounted.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

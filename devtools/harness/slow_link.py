@@ -9,8 +9,6 @@ terminate each connection and hide that. Packets are 1500 bytes, and a burst is 
 segmentation offload.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import fcntl

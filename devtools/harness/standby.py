@@ -4,8 +4,6 @@ A gateway is a Python process that the node spawns, and its imports cost more th
 already, and runs the same program with the same descriptors. The node reaps and signals it like any other child.
 """
 
-from __future__ import annotations
-
 import _socket
 import contextlib
 import fcntl

@@ -1,7 +1,5 @@
 """A webhook on loopback that records the events that it gets."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import ssl

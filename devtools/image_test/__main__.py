@@ -1,7 +1,5 @@
 """Runs the scenarios: python -m devtools.image_test OCI_ARCHIVE [SCENARIO]... As root; the network is its own."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

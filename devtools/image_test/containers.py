@@ -1,7 +1,5 @@
 """Runs the image's file system in namespaces, as an engine would: read-only, as its user, and without capabilities."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

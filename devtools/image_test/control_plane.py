@@ -1,7 +1,5 @@
 """Runs etcd, Kubernetes' API server and its controllers on loopback. There is no kubelet, so no pod runs."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

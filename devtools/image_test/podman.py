@@ -1,7 +1,5 @@
 """Runs the image with real Podman."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Installs and upgrades the chart on a real API server."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import yaml

@@ -1,7 +1,5 @@
 """Reads what to run from the compose files and the rendered chart. Needs docker-compose and helm, but no engine."""
 
-from __future__ import annotations
-
 import base64
 import json
 import os

@@ -5,8 +5,6 @@ Usage: manual_test PACKAGE
 Exit code 1: a command failed, or a page has one that no step types.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Debian containers booted with systemd on an isolated network, standing in for users' machines. Needs root."""
 
-from __future__ import annotations
-
 import os
 import platform
 import shlex

@@ -1,7 +1,5 @@
 """The walk for one machine, and its recoveries. Each step continues from the previous one."""
 
-from __future__ import annotations
-
 from devtools.manual_test.machines import Machine
 from devtools.manual_test.pages import Pages
 from devtools.manual_test.using import write_command

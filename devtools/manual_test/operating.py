@@ -1,7 +1,5 @@
 """The operator's steps, from installing a cluster to restoring it. Each step continues from the previous one."""
 
-from __future__ import annotations
-
 import re
 
 from devtools.manual_test.machines import Machine, settle

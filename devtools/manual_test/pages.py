@@ -1,7 +1,5 @@
 """Extracts the commands from the user manual, and tracks which of them have been run."""
 
-from __future__ import annotations
-
 import re
 
 from devtools.harness.cluster import ROOT

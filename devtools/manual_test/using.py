@@ -1,7 +1,5 @@
 """The user's steps on a running cluster. Each step continues from the previous one."""
 
-from __future__ import annotations
-
 import shlex
 
 from devtools.manual_test.machines import Machine, settle

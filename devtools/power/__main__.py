@@ -4,8 +4,6 @@ The cuts are shared among the layouts and file systems. docs/internals/TESTING.m
 Exit codes: 0 if every check passed, or with --prove if each missing sync was noticed; 1 otherwise.
 """
 
-from __future__ import annotations
-
 import argparse
 import collections
 import itertools

@@ -1,7 +1,5 @@
 """Real nodes whose data directories and disks are all file systems on disks with a volatile cache."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -1,7 +1,5 @@
 """A series of power cuts on one layout and file system, with the checks after each."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Syncs that can be taken out, to show that the power cuts notice. As a program, it is a node without one of them."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import runpy

@@ -1,7 +1,5 @@
 """Clients that write until the power goes, and know what each of their names may hold afterwards."""
 
-from __future__ import annotations
-
 import abc
 import collections
 import contextlib

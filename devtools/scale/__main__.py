@@ -5,8 +5,6 @@
 Each line gives a measurement, the size and the value. Trust the CPU seconds; wall times depend on the machine's load.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """Measures the audit's background work on real nodes with synthetic metadata (`synthetic_node.py`)."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

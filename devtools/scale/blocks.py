@@ -1,7 +1,5 @@
 """Measures the audit by number of blocks, on real nodes whose data directories are filled before they start."""
 
-from __future__ import annotations
-
 import shutil
 import threading
 import time

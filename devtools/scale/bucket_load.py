@@ -1,7 +1,5 @@
 """The requests with which the scale benchmarks fill, age and empty the bucket `bench` of a local S3 server."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Measures a lifecycle rule and the versions of one key, on a node whose ledger is filled while it is stopped."""
 
-from __future__ import annotations
-
 import bisect
 import os
 import statistics

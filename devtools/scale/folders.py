@@ -1,7 +1,5 @@
 """Measures how long a folder of a bucket takes to open over HTTP, against a bucket of 1,000 objects on another node."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import http.client

@@ -1,7 +1,5 @@
 """Measures the CPU time of a mark in this process: reading the roots, the live table, and the check of its index."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -1,7 +1,5 @@
 """Measures the time, CPU and memory of this process, and formats the result rows."""
 
-from __future__ import annotations
-
 import os
 import re
 import time

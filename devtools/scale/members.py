@@ -1,7 +1,5 @@
 """Measures gossip traffic, failure detection, joining and placement by cluster size, using the tests' simulator."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from devtools.scale.measure import MIB, ScaleRow, Span

@@ -1,7 +1,5 @@
 """Counts the requests between members per block for a store, a get and an audit pass, by cluster size."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections import Counter

@@ -1,7 +1,5 @@
 """Gives MinIO the load of `real_store.one_machine`, on four directories with one parity block."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import time

@@ -1,7 +1,5 @@
 """Measures a bucket by number of objects, on one real node whose ledger is filled before it starts."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import statistics

@@ -1,7 +1,5 @@
 """Takes one machine with many small objects through its life: it is filled, aged, killed, scrubbed and compacted."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import random

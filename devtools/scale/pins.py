@@ -1,7 +1,5 @@
 """Measures the catalog by number of pins: on its own, during anti-entropy, and inside a node."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import statistics

@@ -1,7 +1,5 @@
 """Fills data directories directly with many blocks or pins. Blocks are not synced, since they serve only one run."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

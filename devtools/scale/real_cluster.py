@@ -1,7 +1,5 @@
 """Starts many real nodes together, and measures their convergence, idle cost and failure detection."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator

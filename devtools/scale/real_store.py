@@ -1,7 +1,5 @@
 """Builds a store through S3, with distinct content and parity, ages it, and measures requests and failures."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import signal

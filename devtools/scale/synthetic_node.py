@@ -5,8 +5,6 @@
 Scrub and the index's sampling are off, because they would find that the files do not exist.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

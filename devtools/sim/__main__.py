@@ -18,8 +18,6 @@ Options:
   --prove              take out one safeguard after another, and run seeds until one fails for lack of it
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

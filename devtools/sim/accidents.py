@@ -1,7 +1,5 @@
 """One seed of `--accidents`: small disks, one accident at a time, and the claims of `status` and `df` in between."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import itertools

@@ -1,7 +1,5 @@
 """An operator who does what `status`, `doctor` and a refused start advise, as far as the hardware allows."""
 
-from __future__ import annotations
-
 import logging
 import random
 import re

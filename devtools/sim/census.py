@@ -1,7 +1,5 @@
 """What content survives, from the block files alone: it tries every set of lost drives and machines."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterable, Iterator, Sequence

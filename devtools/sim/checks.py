@@ -1,7 +1,5 @@
 """What has to be true of a cluster at rest. Each method ends the run if it is not."""
 
-from __future__ import annotations
-
 import random
 
 from devtools.harness.key_clients import BUCKETS

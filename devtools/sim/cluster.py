@@ -1,7 +1,5 @@
 """Machines that form a cluster, and the ways to let time pass for them."""
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import itertools

@@ -4,8 +4,6 @@ A race usually needs one step to be slow while all else goes on. So each seed ma
 again and again, or all jobs of one worker, instead of all steps slow once in a while.
 """
 
-from __future__ import annotations
-
 import random
 import zlib
 

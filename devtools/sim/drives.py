@@ -1,7 +1,5 @@
 """Disks: real directories, with a size, syncs that take time, and a record of the blocks in them."""
 
-from __future__ import annotations
-
 import collections
 import errno
 import fcntl

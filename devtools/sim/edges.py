@@ -1,7 +1,5 @@
 """Replaces the edges of p2pfs: time, randomness, threads, sockets and disks. This cannot be undone, so fork first."""
 
-from __future__ import annotations
-
 import concurrent.futures.thread
 import contextlib
 import datetime

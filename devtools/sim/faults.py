@@ -1,7 +1,5 @@
 """What happens to a cluster. Each fault undoes itself, and each change is finished as an operator would finish it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -1,7 +1,5 @@
 """Stops a node at one step, for a test that needs a certain order of events."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -4,8 +4,6 @@ Unlike a `Scenario`, a history destroys catalogs and lets both sides of a partit
 only names and no blocks (docs/internals/CATALOG.md).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import io

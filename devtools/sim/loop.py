@@ -4,8 +4,6 @@ Every callback belongs to the process that scheduled it. Processes meet only thr
 which name the owner themselves, so a process stands still as soon as its callbacks are held back.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import heapq

@@ -1,7 +1,5 @@
 """A machine: its drives, and a process with the real daemon."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ A partition loses nothing: the data arrives once it heals, as it would by retran
 acknowledges what it is sent. Sends never block.
 """
 
-from __future__ import annotations
-
 import array
 import collections
 import errno

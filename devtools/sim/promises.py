@@ -1,7 +1,5 @@
 """What was promised for acknowledged content. It is checked whenever a node removes a block file."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

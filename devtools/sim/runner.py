@@ -1,7 +1,5 @@
 """Runs a function in a simulation, which is a process of its own, and reports how that ended."""
 
-from __future__ import annotations
-
 import collections
 import faulthandler
 import json

@@ -1,7 +1,5 @@
 """Safeguards that can be taken out of the code, to show that the simulation notices."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import inspect

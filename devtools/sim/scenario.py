@@ -1,7 +1,5 @@
 """One seed: clients and faults at the same time, and then the checks of a cluster at rest."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import random

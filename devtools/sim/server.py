@@ -1,7 +1,5 @@
 """Runs test functions in simulations. Pytest's own process has threads and random hashes, and so cannot fork them."""
 
-from __future__ import annotations
-
 import importlib
 import inspect
 import os

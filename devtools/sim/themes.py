@@ -1,7 +1,5 @@
 """The kinds of scenarios. A race needs its parts to meet, so most themes leave out all that it does not need."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Native threads, played by greenlets. They switch where a thread would wait: at a lock, a sync, or a job's end."""
 
-from __future__ import annotations
-
 import collections
 import functools
 import itertools

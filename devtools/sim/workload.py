@@ -1,7 +1,5 @@
 """Clients that store, overwrite, delete and convert pins and objects, whose leaves they often share."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import io

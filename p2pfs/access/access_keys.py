@@ -3,8 +3,6 @@
 The time of a key's last use has a row of its own, so that the key's row changes only when an operator changes it.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

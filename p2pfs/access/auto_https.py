@@ -1,7 +1,5 @@
 """Works out the names and addresses at which clients reach this node, for the certificates of `auto_https`."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import re

@@ -1,7 +1,5 @@
 """Generates and stores the secret of a node that has none configured. S3 access keys cannot be decrypted without it."""
 
-from __future__ import annotations
-
 import json
 import logging
 import time

@@ -1,7 +1,5 @@
 """Says where and how clients reach this node's gateways, which is what a new credential comes with."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol

@@ -1,7 +1,5 @@
 """Tells clients which authorities to trust for `[gateway] auto_https`: in shell commands, and in share links."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import shlex

@@ -5,8 +5,6 @@ certificate signed by the invitation's CA, and the certificate of that CA. The t
 once and never stored. This module does blocking disk I/O and runs in a native thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import json

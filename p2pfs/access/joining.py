@@ -1,7 +1,5 @@
 """Handles INVITE and JOIN, with which a new node joins the cluster (docs/internals/PROTOCOL.md)."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

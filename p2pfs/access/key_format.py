@@ -1,7 +1,5 @@
 """S3 access keys: what they and their secrets may consist of, and the kinds of their rows."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

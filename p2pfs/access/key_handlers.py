@@ -1,7 +1,5 @@
 """Handles KEYS and KEYSECRET, which manage S3 access keys and give them to gateways."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Checks the fields of an access key, and builds its ledger row."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from typing import Any

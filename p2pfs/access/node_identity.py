@@ -4,8 +4,6 @@ A node with no configured secret generates one (`own-secret` in its data directo
 loopback, which no other node can join and no other user of the machine can connect to.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import logging

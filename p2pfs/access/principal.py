@@ -1,7 +1,5 @@
 """The authenticated caller of an HTTP or S3 request, whatever credential it presented."""
 
-from __future__ import annotations
-
 import hashlib
 from typing import NamedTuple
 from urllib.parse import quote

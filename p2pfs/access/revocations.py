@@ -3,8 +3,6 @@
 docs/internals/TRUST.md#revocation has the design.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

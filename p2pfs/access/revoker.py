@@ -1,7 +1,5 @@
 """Ends credentials on all nodes, and tells whether one has ended (docs/internals/TRUST.md#revocation)."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

@@ -5,8 +5,6 @@ The session's access key ID and secret are derived from the same bytes. The HMAC
 ledger, so sessions end with their parent, also if a key with the same name and secret replaces it.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import json

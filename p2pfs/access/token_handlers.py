@@ -3,8 +3,6 @@
 Only the node has the signing keys, and a client's private key never leaves the client.
 """
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 import logging

@@ -4,8 +4,6 @@ A token is authenticated by an HMAC whose key all nodes of a cluster derive, so 
 none keeps a list. Like a client, a token is revoked by its id (`cluster/swim/revocation.py`).
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """The verbs on credentials: access keys, tokens, certificates and invitations (docs/internals/TRUST.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Annotated, Any, NamedTuple

@@ -1,7 +1,5 @@
 """Handles ACCEPT: lists what waits for the operator after a restore, damage or a clock jump, and accepts it."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ The members with a target tell each other what it was last told, and one of them
 its loss must be reported too; so each side of a partition sends its own alerts.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging
@@ -15,7 +13,8 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import html
 
 from p2pfs import errors, green
 from p2pfs.admin import verbs
@@ -33,6 +32,7 @@ from p2pfs.health.status_summary import digest
 from p2pfs.net.handler_session import Session, handles
 from p2pfs.protocol import wire
 from p2pfs.worker import Worker
+lazy from p2pfs.net.webhook_client import JSON, WebhookClient, tls_context
 
 RELOAD_S = 20.0
 log = logging.getLogger(__name__)
@@ -198,9 +198,6 @@ class AlertWorker(Worker):
 # --- delivery ------------------------------------------------------------------------------------------
 # Delivers an alert to a webhook, in its format, or to the operator's command.
 
-if TYPE_CHECKING:
-    from p2pfs.net.webhook_client import WebhookClient
-
 COMMAND = "command"
 TIMEOUT_S = 10.0
 POLL_S = 0.05
@@ -240,8 +237,6 @@ class Targets:
         return ""
 
     def _client(self, name: str, headers: Sequence[str]) -> WebhookClient:
-        from p2pfs.net.webhook_client import JSON, WebhookClient, tls_context  # most nodes never need an HTTP client
-
         if name not in self._clients:
             webhook = self._webhooks[name]
             is_tls = webhook.url.lower().startswith("https:")
@@ -256,8 +251,6 @@ def _request(format: str, alert: Alert) -> tuple[str, Sequence[str]]:
         priority = _PRIORITIES.get(alert.verdict, "default")
         return alert.text, ("Content-Type: text/plain", f"Title: {alert.title}", f"Priority: {priority}")
     if format == "slack":
-        import html  # its table of entities takes half a megabyte
-
         return json.dumps({"text": html.escape(f"{alert.title}\n{alert.text}", quote=False)}), ()
     return json.dumps({"title": alert.title, "message": alert.text, **alert._asdict()}), ()
 

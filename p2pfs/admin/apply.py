@@ -1,7 +1,5 @@
 """Handles APPLY: checks all declarations, then commits one conditional transaction for each that differs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
@@ -31,6 +29,7 @@ from p2pfs.ledger.rows import ABSENT, Row, RowKey, Txn, value_of
 from p2pfs.net.handler_session import Session, handles
 from p2pfs.protocol.rights import KEY_ROLES, check_role
 from p2pfs.transfers.streams import send_rows
+lazy from p2pfs.admin.declared_buckets import DeclaredBucket, warnings
 
 ATTEMPTS = 5
 """Another node may be applying the same file."""
@@ -110,8 +109,6 @@ class _Planner:
             raise errors.ConfigError(f"[{kind} {name[:128]}] {error}") from None
 
     def _bucket(self, declaration: Declaration) -> _Plan:
-        from p2pfs.admin.declared_buckets import DeclaredBucket, warnings
-
         applier, (_, name, settings) = self._applier, declaration
         if not is_bucket_name(name):
             raise errors.UsageError(f"this is not a valid bucket name: {NAME_RULE}")

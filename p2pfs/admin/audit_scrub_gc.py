@@ -1,7 +1,5 @@
 """Handles AUDIT, SCRUB and GC, with which an operator starts maintenance (docs/internals/PROTOCOL.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

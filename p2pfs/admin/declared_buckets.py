@@ -1,7 +1,5 @@
 """Turns a bucket's section of an `apply` file into its fields, with the same parsers and checks as S3."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Collection, Iterator

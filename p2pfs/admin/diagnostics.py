@@ -1,7 +1,5 @@
 """Handles FACTS, which collects the environment, settings and connectivity of one or all nodes in bounded time."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """Handles DISKS, which lists disks, and DISK, which changes them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Handles DRAIN and CANSTOP, which prepare for this node's absence: for ever, or for a while."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass

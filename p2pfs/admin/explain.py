@@ -1,7 +1,5 @@
 """Handles EXPLAIN: where each block of a root is and should be, and what the root survives."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections import Counter

@@ -1,7 +1,5 @@
 """Handles RECOVER, which copies the blocks that the cluster lacks from the disks of another node."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """Handles FORGET, REVOKE and LEADER, which concern a member, and IMPACT: what forgetting would cost."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass

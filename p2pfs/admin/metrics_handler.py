@@ -1,7 +1,5 @@
 """Handles METRICS, after updating the gauges that are sampled."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import math

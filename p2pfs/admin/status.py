@@ -1,7 +1,5 @@
 """Handles STATUS, PEERS and HEALTH, and for the console SHARDS and TRAFFIC."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence

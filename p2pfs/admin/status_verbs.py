@@ -1,8 +1,6 @@
 """The verbs that report on a cluster to its operator (docs/internals/OUTPUT.md). Fields that came later have a default.
 """
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from p2pfs.buckets.master_keys.verbs import KeyWarning

@@ -1,7 +1,5 @@
 """The verbs with which an operator maintains a node, its disks, the members, and the settings of buckets."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, NamedTuple
 
 from p2pfs.formats.ipld.cid import CID

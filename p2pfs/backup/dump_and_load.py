@@ -1,7 +1,5 @@
 """Handles DUMP and LOAD, which export and import the metadata. The client transfers the blocks."""
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Iterator

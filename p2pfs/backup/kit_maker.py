@@ -1,7 +1,5 @@
 """Handles KIT, which gives out the node's recovery kit, and tells when a new one is due."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The recovery kit: all that a node needs besides its block disks, as one JSON object (docs/internals/STORE.md)."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

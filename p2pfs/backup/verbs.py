@@ -1,7 +1,5 @@
 """The verbs that give out the metadata and the recovery kit. `restore/verbs.py` has the way back."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.protocol.rights import Right

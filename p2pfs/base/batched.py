@@ -1,7 +1,5 @@
 """Like `itertools.batched`, for items of different weights."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 
 

@@ -1,7 +1,5 @@
 """Combines concurrent small requests into batches, since extra items cost a disk or a peer almost nothing."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Keeps buffers for reuse while they are in demand, since a new mapping costs more than filling it."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import threading

@@ -5,8 +5,6 @@ Thresholds for Shared-Memory Packet Switches", 1998). Alone it gets most of the 
 end up with equal numbers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 FACTOR = 8

@@ -4,12 +4,11 @@ Unambiguous variations are accepted. Obvious mistakes that would otherwise be ta
 path, are rejected with a message that shows the correct form.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, MutableMapping
 from typing import NamedTuple
+lazy import difflib
 
 from p2pfs import errors
 
@@ -158,8 +157,6 @@ def check_key(section: str, key: str, location: str, known: KnownKeys) -> None:
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return a message suffix that suggests the closest known name, or lists them all."""
-    import difflib  # imported late, since most files are valid
-
     names = list(known)
     matches = difflib.get_close_matches(name, names, n=1, cutoff=0.5)
     return f"; did you mean {matches[0]}?" if matches else f"; there are {', '.join(names)}"

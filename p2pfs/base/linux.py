@@ -1,10 +1,9 @@
 """Features of Linux that Python lacks: always, or if it was built for an old C library, as conda-forge's is."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
+lazy import ctypes
 
 TCP_NOTSENT_LOWAT = 25
 _FALLOC_FL_KEEP_SIZE, _FALLOC_FL_PUNCH_HOLE = 1, 2
@@ -23,8 +22,6 @@ def copy_file_range(source: int, target: int, count: int, offset: int) -> int:
     """Copy up to `count` bytes to the same offset of another file, and return their number. Raises OSError."""
     if hasattr(os, "copy_file_range"):
         return os.copy_file_range(source, target, count, offset, offset)
-    import ctypes
-
     read_at, write_at = (ctypes.byref(ctypes.c_int64(offset)) for _ in range(2))
     return _call("copy_file_range", source, read_at, target, write_at, ctypes.c_size_t(min(count, 1 << 30)), 0)
 
@@ -40,8 +37,6 @@ def punch_hole(fd: int, offset: int, length: int) -> None:
 
 
 def _fallocate(fd: int, mode: int, offset: int, length: int) -> None:
-    import ctypes
-
     # Only a C library with a 32-bit offset type needs the other name, and musl lacks it.
     name = "fallocate" if ctypes.sizeof(ctypes.c_long) == 8 else "fallocate64"
     _call(name, fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length))
@@ -55,15 +50,11 @@ def trim_heap() -> None:
 
 def disable_huge_pages() -> None:
     """Keep transparent huge pages from this process and its children, if the kernel allows that."""
-    import ctypes
-
     with contextlib.suppress(OSError):
         _call("prctl", _PR_SET_THP_DISABLE, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
 def _call(name: str, *args: object) -> int:
-    import ctypes  # imported late, since most Pythons do not need it
-
     function = getattr(ctypes.CDLL(None, use_errno=True), name, None)
     if function is None:
         raise OSError(errno.ENOSYS, f"the C library has no {name}")

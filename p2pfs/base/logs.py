@@ -5,8 +5,6 @@ record is always one line, except that a traceback follows on indented lines. Un
 and each line starts with a priority prefix (sd-daemon(3)).
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -4,8 +4,6 @@ That error can strike between any two steps, also in the event loop or in a pool
 or a lock with it, and requests would then hang for ever. What is on disk survives an exit at any moment.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

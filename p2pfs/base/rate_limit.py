@@ -1,7 +1,5 @@
 """Limits the byte rate of background work."""
 
-from __future__ import annotations
-
 import math
 
 MAX_PAUSE_S = 600.0

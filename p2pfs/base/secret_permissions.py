@@ -1,7 +1,5 @@
 """Checks that files with keys or secrets are not accessible to other users."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import stat

@@ -1,7 +1,5 @@
 """Detects holes and zero runs, so that sparse files can be copied without reading or writing their holes."""
 
-from __future__ import annotations
-
 import errno
 import os
 

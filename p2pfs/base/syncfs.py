@@ -1,7 +1,5 @@
 """Syncs a whole file system with one call, and knows where that works."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import re

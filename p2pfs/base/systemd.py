@@ -4,8 +4,6 @@ Outside systemd, all calls do nothing. No library is used: a notification is one
 no library feeds the watchdog from the gevent hub.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

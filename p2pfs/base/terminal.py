@@ -1,10 +1,9 @@
 """Asks the operator, and sanitizes untrusted text, so that it cannot control a terminal or forge a line of output."""
 
-from __future__ import annotations
-
 import re
 import sys
 import unicodedata
+lazy import getpass
 
 
 def is_text(text: str) -> bool:
@@ -38,8 +37,6 @@ def ask(question: str) -> str | None:
 
 def ask_secret(question: str, max_chars: int) -> str:
     """Return what is typed without showing it, or all that a pipe or file has. It is empty if the input has ended."""
-    import getpass  # imported late, since every command loads this file
-
     if sys.stdin is None or not sys.stdin.isatty():
         return sys.stdin.read(max_chars) if sys.stdin is not None else ""
     try:

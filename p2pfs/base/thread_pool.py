@@ -1,12 +1,9 @@
 """A thread pool that also works while the interpreter exits: in an `atexit` handler, or once the main thread ends."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Self
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Self
+lazy from concurrent import futures
+lazy from concurrent.futures import Future, ThreadPoolExecutor
 
 
 class ThreadPool:
@@ -18,8 +15,6 @@ class ThreadPool:
 
     def submit[T](self, job: Callable[[], T]) -> Future[T]:
         """Start a job. If Python takes no more, run it here, and raise its error at once."""
-        from concurrent import futures  # slow to load
-
         try:
             self._pool = self._pool or futures.ThreadPoolExecutor(self._threads, self._name)
             return self._pool.submit(job)

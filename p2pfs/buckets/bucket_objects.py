@@ -1,7 +1,5 @@
 """Finds, lists, writes and removes the objects of buckets on the node, by the rules of `transactions.py`."""
 
-from __future__ import annotations
-
 import json
 import random
 import time

@@ -18,8 +18,6 @@ All fields of a bucket's default (`BucketInfo.encryption`) are optional:
     blocks_sse_c    whether new objects with SSE-C are refused
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

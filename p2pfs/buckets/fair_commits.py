@@ -4,8 +4,6 @@ A change is first tried at once. After a conflict, the writers of one process qu
 time reads and commits. Among the processes, the leader lets the oldest writer go first (`ledger/storage/writer.py`).
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 from collections.abc import Callable, Iterator

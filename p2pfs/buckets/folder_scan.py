@@ -1,7 +1,5 @@
 """Lists sorted names as folders, with bounded work per page. It serves pins and objects, in the API and in S3."""
 
-from __future__ import annotations
-
 import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 

@@ -1,7 +1,5 @@
 """The verbs with which the node's own gateways read and write buckets."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, Any, NamedTuple
 

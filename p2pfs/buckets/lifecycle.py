@@ -9,8 +9,6 @@ markers. Rules that older versions have stored do neither. So `pack` marks an im
 or `expire_marks`. Older versions read a null as absent and apply the rest of the rule; a new field would disable it.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Only the leader does this, so that it happens once, and only with a confirmed ti
 and when its settings change, and otherwise only the keys that were written.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

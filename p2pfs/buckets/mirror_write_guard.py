@@ -1,7 +1,5 @@
 """Keeps everyone but its mirror from changing a mirrored bucket. The Raft leader applies this to every transaction."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any

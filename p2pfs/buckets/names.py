@@ -1,7 +1,5 @@
 """The names of buckets, and the `s3://` REFs of objects and their versions."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import quote, unquote
 

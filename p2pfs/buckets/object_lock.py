@@ -6,8 +6,6 @@ A bucket's row may have a `lock` with the default for new versions, and an objec
     object   mode, until (Unix milliseconds), hold, and after_hold_days
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

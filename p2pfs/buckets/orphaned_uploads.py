@@ -1,7 +1,5 @@
 """Removes the uploads and parity settings of deleted buckets, so that a new bucket of the same name has none."""
 
-from __future__ import annotations
-
 import logging
 from operator import methodcaller
 

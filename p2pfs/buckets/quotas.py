@@ -1,7 +1,5 @@
 """Enforces the size quotas of buckets when ledger changes are evaluated."""
 
-from __future__ import annotations
-
 import collections
 import json
 

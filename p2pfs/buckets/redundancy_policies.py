@@ -3,8 +3,6 @@
 A bucket's parity setting is a ledger row of its own: early releases could not read a bucket's row with another field.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

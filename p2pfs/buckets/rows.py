@@ -7,8 +7,6 @@ A field that this version does not know is ignored, and written back with its ro
 not ignore, such as a restriction or another format of content, needs a row in `cluster/features.py`.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import json

@@ -3,8 +3,6 @@
 Each is conditional on those rows. After a conflict the caller reads them again (`fair_commits.py`).
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The verbs with which clients use buckets without an S3 gateway (docs/internals/PROTOCOL.md section 5)."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, NamedTuple
 
 from p2pfs.formats.ipld.cid import CID

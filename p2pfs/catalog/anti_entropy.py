@@ -5,8 +5,6 @@ partitions that differ (docs/internals/CATALOG.md). Set reconciliation (IBLT, mi
 library or considerable mathematics.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -8,8 +8,6 @@ Calls block, and only one native thread may use a catalog at a time.
 """
 
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
-from __future__ import annotations
-
 import collections
 import functools
 import logging

@@ -13,8 +13,6 @@ Appends are not synced, because the database already was. A second SQLite file w
 one, such as a bad disk or a tool that treats it as text, may damage the other.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

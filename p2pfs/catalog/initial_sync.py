@@ -4,8 +4,6 @@ A page is merged like any other records, so a load may stop anywhere. It proves 
 comparison of digests that follows it sets a watermark.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Iterator

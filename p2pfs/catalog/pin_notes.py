@@ -1,7 +1,5 @@
 """The field `notes` of a pin (docs/internals/STORE.md#the-field-notes)."""
 
-from __future__ import annotations
-
 import binascii
 import re
 from collections.abc import Collection

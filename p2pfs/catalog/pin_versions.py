@@ -1,7 +1,5 @@
 """Lists, removes and restores the versions of a pin name. Each store under a name creates a version."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 
 from p2pfs import errors

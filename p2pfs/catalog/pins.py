@@ -5,8 +5,6 @@ order, so merging is commutative, associative and idempotent. Anti-entropy compa
 (`PARTITIONS`). A partition's digest is the XOR of its records' digests, so it can be updated incrementally.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """How a pin or an object is protected, and how that changes with no less safety in between."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.catalog.pins import Pin

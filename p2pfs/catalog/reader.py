@@ -5,8 +5,6 @@ Calls block, and only one native thread may use a reader at a time.
 """
 
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence

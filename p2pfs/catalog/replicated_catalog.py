@@ -1,7 +1,5 @@
 """Writes pins to the local catalog and pushes them to all members. `anti_entropy.py` repairs missed pushes."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

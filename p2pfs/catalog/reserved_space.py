@@ -5,8 +5,6 @@ thousands of changes. A clean shutdown deletes the WAL, so there is also a reser
 A copy-on-write file system reuses no page, so there removals draw on that file.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

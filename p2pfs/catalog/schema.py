@@ -1,8 +1,6 @@
 """Opens, locks and checks the catalog's SQLite file, defines its schema, and classifies SQLite errors."""
 
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
-from __future__ import annotations
-
 import os
 import re
 import sqlite3

@@ -1,7 +1,5 @@
 """Makes the records that no other node has durable on the data disks, before they are acknowledged."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 from p2pfs import errors, green

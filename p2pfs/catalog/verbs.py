@@ -1,7 +1,5 @@
 """Declares the verbs with which members replicate the pin catalog (docs/internals/CATALOG.md)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Annotated, NamedTuple

@@ -4,8 +4,6 @@ A watermark T for a member means that every record it had at T, or a newer one w
 Watermarks come from syncing with that member, or indirectly from others that did (docs/internals/CATALOG.md).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from pathlib import Path

@@ -6,23 +6,21 @@ is `files` if the shell should add local files, otherwise `names`. The candidate
 bash passes raw text to a completion function and expects raw text back; zsh and fish handle quoting themselves.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 import itertools
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, NamedTuple, cast
+from typing import NamedTuple, cast
+lazy import os
 
 from p2pfs import errors
 from p2pfs.base.terminal import is_text
 from p2pfs.cli import usage
-
-if TYPE_CHECKING:
-    from p2pfs.client import Client
-    from p2pfs.client.api.list_and_remove import NamesApi
+lazy from p2pfs.client import Client
+lazy from p2pfs.client.api.list_and_remove import NamesApi
+lazy from p2pfs.client.settings import read_settings
 
 FIXED_VALUES = {
     "--chunker": ("fixed-1MiB", "fixed-256KiB", "fastcdc-1MiB", "fastcdc-256KiB"),
@@ -67,8 +65,6 @@ def _find(before: list[str], current: str) -> Candidates:
         return Candidates([], are_files=True)
 
     def lookup(kind: str, prefix: str) -> list[str]:
-        from p2pfs.client.settings import read_settings
-
         try:
             if kind == "CLUSTER":
                 return [name for name in read_settings().clusters if name.startswith(prefix)]
@@ -82,12 +78,6 @@ def _find(before: list[str], current: str) -> Candidates:
 
 def _client(before: list[str], kind: str) -> NamesApi:
     """Return a client for the node on the command line. Most kinds need only `NamesApi`, which loads twice as fast."""
-    import os
-
-    if kind in ADMIN_KINDS:
-        from p2pfs.client.client import Client as Asked
-    else:
-        from p2pfs.client.api.list_and_remove import NamesApi as Asked  # type: ignore[assignment]
 
     def value(option: str) -> str | None:
         for number, word in enumerate(before):
@@ -97,7 +87,8 @@ def _client(before: list[str], kind: str) -> NamesApi:
                 return os.path.expanduser(word.partition("=")[2])
         return None
 
-    return Asked(value("--node"), tls_dir=value("--tls-dir"), cluster=value("--cluster"), timeout_s=REQUEST_TIMEOUT_S)
+    asked = Client if kind in ADMIN_KINDS else NamesApi
+    return asked(value("--node"), tls_dir=value("--tls-dir"), cluster=value("--cluster"), timeout_s=REQUEST_TIMEOUT_S)
 
 
 class Candidates(NamedTuple):

@@ -1,16 +1,16 @@
 """Implements `help` and `--help`, with each command's examples and exit codes, and `manual`."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from pathlib import Path
+lazy import pydoc
 
 from p2pfs import errors
 from p2pfs.base import ini
 from p2pfs.cli import usage
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.usage import OVERVIEW, PROGRAM, USAGE
+lazy from p2pfs.cli import usage_errors
 
 COMMON_SECTIONS = ("Options of all verbs", "~/.config", "Exit codes")
 
@@ -253,8 +253,6 @@ def page(verb: str) -> str:
     if verb == "options":
         return "\n\n".join(it for it in USAGE.split("\n\n") if it.startswith(COMMON_SECTIONS)) + "\n"
     if verb not in EXAMPLES:
-        from p2pfs.cli import usage_errors
-
         raise errors.UsageError(usage_errors.unknown_verb(verb, list(EXAMPLES)))
     lines = usage.verb_usages(verb)
     parts = [f"{PROGRAM} {name}: {text}" for name, text in descriptions(verb)]
@@ -297,8 +295,6 @@ def manual(call: Invocation) -> int:
     if call.output.is_json:
         call.output.result({"page": name, "path": str(pages[name]), "text": text}, text)
     else:
-        import pydoc  # slow to load
-
         pydoc.pager(text)
     return 0
 

@@ -1,21 +1,19 @@
 """Holds the state of one CLI invocation, and the formatting helpers that commands share."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from p2pfs import errors, units
 from p2pfs.cli.output import Output, mentions, silence_stdout, without_secrets
 from p2pfs.formats.crypt import without_key
-
-if TYPE_CHECKING:
-    from p2pfs.client import Client
+lazy from p2pfs.client import Client
+lazy from p2pfs.client.encryption_secrets import ask_passphrase
+lazy from p2pfs.formats.json_records import encode
 
 MAX_REF_CHARS = 256 * 1024
 ABOUT_ONE_NODE = "disk", "doctor", "top"
@@ -47,8 +45,6 @@ class Invocation:
     @property
     def client(self) -> Client:
         """The client, with its timeout set to the time remaining until the command's deadline."""
-        from p2pfs.client import Client
-
         if self._client is None:
             self._client = Client(
                 self.options["--node"], tls_dir=self.options["--tls-dir"], key_file=self.options["--key-file"],
@@ -126,8 +122,6 @@ class Invocation:
         return True if self.options["--encrypt"] else None
 
     def _passphrase(self) -> str | bytes:
-        from p2pfs.client.encryption_secrets import ask_passphrase
-
         options = self.options
         is_new = options["store"] or options["recovery-kit"] or (options["kms"] and options["export"])
         return ask_passphrase(options["--passphrase-file"], is_new)
@@ -183,8 +177,6 @@ def _on_alarm(signum: int, frame: object) -> None:
 
 def jsonable(value: Any) -> Any:
     """Convert a typed response to JSON-compatible values."""
-    from p2pfs.formats.json_records import encode
-
     return encode(value)
 
 

@@ -1,7 +1,5 @@
 """Writes command output: results go to standard output, and everything else, such as progress, to standard error."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import io
@@ -11,14 +9,16 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+
+lazy from tqdm import tqdm
+lazy from tqdm.utils import disp_len
 
 from p2pfs import errors
 from p2pfs.base.terminal import message, printable
-
-if TYPE_CHECKING:
-    from p2pfs.protocol.verbs import Progress
-
+lazy from p2pfs.base.logs import mark_as_error
+lazy from p2pfs.protocol.verbs import Progress
+lazy from p2pfs.shares.share_links import redacted
 
 PROGRESS_AFTER_S = 0.5
 """Operations that finish sooner show no progress bar."""
@@ -214,8 +214,6 @@ class Bar:
             return
         self._drawn_s = now_s
         if self._bar is None:
-            from tqdm import tqdm
-
             tqdm.monitor_interval = 0
             self._bar = tqdm(
                 total=total, unit=self._unit, unit_scale=bool(self._unit), unit_divisor=1024, leave=False,
@@ -260,8 +258,6 @@ def columns() -> int:
 
 def shortened(text: str, width: int) -> str:
     """Shorten text to `width` columns by keeping its end, the most informative part of a path."""
-    from tqdm.utils import disp_len
-
     if disp_len(text) <= width:
         return text
     while text and disp_len(text) > width - 1:
@@ -296,16 +292,12 @@ def without_secrets(text: str) -> str:
     """Cut the share links in a text after their ids."""
     if "/share/" not in text:
         return text
-    from p2pfs.shares.share_links import redacted
-
     return redacted(text)
 
 
 def print_stderr(text: str) -> None:
     """Print a line on standard error. A write error is ignored, so it cannot affect the results or exit code."""
     if "JOURNAL_STREAM" in os.environ:
-        from p2pfs.base.logs import mark_as_error
-
         text = mark_as_error(text)  # remarks are not printed to the journal, so this is a failure
     try:
         print(text, file=sys.stderr, flush=True)

@@ -3,8 +3,6 @@
 Maps each command name to the function that implements it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import importlib
@@ -22,6 +20,8 @@ from p2pfs import errors, version
 from p2pfs.cli.invocation import Invocation
 from p2pfs.cli.output import Output, open_stderr, require_stdout, silence_stdout
 from p2pfs.cli.usage import grammar
+lazy from p2pfs.cli import help_pages, usage_errors
+lazy from p2pfs.client.part_files import local_error
 
 PATH_OPTIONS = (
     "PATH", "FILE", "BACKUP", "DIR", "--exclude-from", "--output", "--key-file", "--passphrase-file", "--tls-dir",
@@ -101,8 +101,6 @@ def main(words: list[str]) -> int:
         silence_stdout()
         return SIGPIPE_EXIT
     except OSError as error:
-        from p2pfs.client.part_files import local_error
-
         # File errors carry a file name, so one without a name comes from standard output.
         failure = local_error(error, None if error.filename else "standard output")
         output.error(failure)
@@ -122,12 +120,8 @@ def parse(words: list[str]) -> dict[str, Any]:
         options = defaultdict(lambda: None, parsed)
         return options | {name: _expand_home(options[name]) for name in PATH_OPTIONS}
     except DocoptExit:
-        from p2pfs.cli import usage_errors
-
         raise errors.UsageError(usage_errors.explain(words, list(COMMANDS))) from None
     except SystemExit:
-        from p2pfs.cli import help_pages, usage_errors
-
         if unknown := usage_errors.unknown_short_option(words):
             raise errors.UsageError(unknown) from None
         text = captured.getvalue()

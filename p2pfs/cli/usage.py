@@ -1,7 +1,5 @@
 """Holds the usage text, the single source for parsing, help, completion and man pages, and extracts its parts."""
 
-from __future__ import annotations
-
 OVERVIEW = """\
 p2pfs-cli: store files in a p2pfs cluster, and get them back verified.
 

@@ -1,7 +1,5 @@
 """Explains why a command line is invalid and suggests a fix, since docopt only reports that parsing failed."""
 
-from __future__ import annotations
-
 import difflib
 import itertools
 import re

@@ -1,7 +1,5 @@
 """The results that the library arranges itself. Each subject's `verbs.py` has those that come from the node."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.formats.ipld.cid import CID
@@ -104,3 +102,22 @@ class FetchedObjects(NamedTuple):
     """In a dry run, what would be written and deleted."""
     fetched_bytes: int
     reused_bytes: int
+
+
+class Updated(NamedTuple):
+    """Counts of the files and symbolic links that an update handled, or would handle in a dry run."""
+
+    path: str
+    new: int
+    changed: int
+    same: int
+    deleted: int
+    kept: int
+    """Local-only entries that were left alone."""
+    changes: list[Change] | None = None
+    """In a dry run, what would be written and deleted, sorted by path."""
+    left_out: list[SkippedEntry] = []  # noqa: RUF012 - never changed in place
+    """The files of nodes, which were not touched, and what `delete` kept because it is not known to be deleted."""
+    fetched_bytes: int = 0
+    reused_bytes: int = 0
+    """The content that was on this machine already. Both are 0 in a dry run."""

@@ -1,7 +1,5 @@
 """Reads the file of `apply`, and the files that it names. The node checks the values."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Any value is accepted for a bool, and numeric types of other libraries are accepted for numbers.
 """
 
-from __future__ import annotations
-
 import collections.abc
 import functools
 import math
@@ -53,9 +51,8 @@ def _checked(method: types.FunctionType) -> Callable[..., Any]:
 @functools.cache
 def _allowed_types(method: types.FunctionType) -> dict[str, list[Any]]:
     """Return the allowed types of each parameter."""
-    hints = {name: hint for name, hint in method.__annotations__.items() if name != "return"}
-    resolved = typing.get_type_hints(types.SimpleNamespace(__annotations__=hints), method.__globals__)
-    return {name: [typing.get_origin(one) or one for one in _union_members(hint)] for name, hint in resolved.items()}
+    hints = method.__annotations__
+    return {name: [typing.get_origin(one) or one for one in _union_members(hint)] for name, hint in hints.items()}
 
 
 def _union_members(hint: Any) -> tuple[Any, ...]:

@@ -1,7 +1,5 @@
 """Asks what the cluster lacks, and gets the chunks of local and of stored files for `formats/delta.py` to compare."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator
 from itertools import batched

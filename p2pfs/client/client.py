@@ -1,7 +1,5 @@
 """The blocking `Client` class, which gives Python programs the operations of the command line."""
 
-from __future__ import annotations
-
 from p2pfs.access import verbs as access
 from p2pfs.admin import status_verbs
 from p2pfs.admin import verbs as admin

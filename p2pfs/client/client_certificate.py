@@ -1,7 +1,5 @@
 """Creates client credentials for `--tls-dir` with GRANT. The key stays local, and the node signs the certificate."""
 
-from __future__ import annotations
-
 import os
 import shutil
 
@@ -11,6 +9,7 @@ from p2pfs.client.answers import Granted
 from p2pfs.client.part_files import local_errors
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+lazy from p2pfs.net import certificates
 
 
 def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, folder: str) -> Granted:
@@ -18,8 +17,6 @@ def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, 
 
     Raises Refused if it exists, NotFound if its parent does not, and the errors of GRANT.
     """
-    from p2pfs.net import certificates  # imported late: other commands do not need `cryptography`
-
     with local_errors(folder):
         if os.path.lexists(folder):
             raise errors.Refused(f"{folder} exists; name a folder that does not")

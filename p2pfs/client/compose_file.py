@@ -1,7 +1,5 @@
 """Reads the services' variables from a compose file, as compose would set them. No message quotes a value."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Container, Iterator

@@ -4,8 +4,6 @@ A file must be valid in one format as a whole, since a misread value would becom
 value.
 """
 
-from __future__ import annotations
-
 import configparser
 import csv
 import io
@@ -18,6 +16,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.access import key_format
 from p2pfs.base import ini
+lazy from p2pfs.client import compose_file
 
 MAX_BYTES = 256 * 1024
 _PAIRS = (
@@ -180,8 +179,6 @@ def _csv_records(text: str) -> Records:
 
 
 def _compose_records(text: str) -> Records:
-    from p2pfs.client import compose_file  # only this format needs YAML
-
     return compose_file.environments(text, _NAMES)
 
 

@@ -1,7 +1,5 @@
 """Turns the nodes' diagnostics into the findings and advice of `doctor`, for the command line and the HTTP API."""
 
-from __future__ import annotations
-
 import collections
 import re
 from collections.abc import Iterator, Sequence

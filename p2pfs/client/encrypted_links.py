@@ -1,15 +1,14 @@
 """Resolves links to encrypted content: derives the root key and maps the link's path to what the nodes store."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from collections.abc import Generator, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import part_files
+from p2pfs.client.answers import Updated
 from p2pfs.client.download import decrypt, encrypted_metadata
 from p2pfs.client.download import get as download_get
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, parse_attrs, saving
@@ -26,10 +25,10 @@ from p2pfs.formats.crypt.links import EncryptedLink
 from p2pfs.formats.crypt.notes import unseal
 from p2pfs.local.origin import Origin
 from p2pfs.pins.verbs import STAT, ByRef, Entry, Stat
-
-if TYPE_CHECKING:
-    from p2pfs.client.download.update_directory import Updated
-    from p2pfs.formats.ipld.tree_change import Change
+lazy from p2pfs.client.download import compare
+lazy from p2pfs.client.download.encrypted_dir import EncryptedDirDownload, EncryptedDirUpdate
+lazy from p2pfs.client.download.update_directory import should_update
+lazy from p2pfs.formats.ipld.tree_change import Change
 
 
 class LinkTarget(NamedTuple):
@@ -126,9 +125,6 @@ class EncryptedRef:
 
     def update(self, path: str | None, options: GetOptions, tally: Tally) -> Updated:
         """Synchronize a local directory with the encrypted one."""
-        from p2pfs.client.download.encrypted_dir import EncryptedDirUpdate
-        from p2pfs.client.download.update_directory import Updated, should_update
-
         target = self._resolve_as("directory", "; only directories are updated")
         info = self._describe_root()
         dest = path or part_files.name_for(self._full_ref, info.cid, info.pins)
@@ -142,9 +138,6 @@ class EncryptedRef:
 
     def compare(self, path: str) -> list[Change]:
         """Return the changes that would make a local directory or file equal to the encrypted one."""
-        from p2pfs.client.download import compare
-        from p2pfs.client.download.encrypted_dir import EncryptedDirUpdate
-
         target = self.resolve()
         compare.check_same_type(target.type, path)
         if target.type == "directory":
@@ -154,8 +147,6 @@ class EncryptedRef:
         return compare.compare_encrypted(self._calls, self.open_file(), path, self._deadline)
 
     def _get_directory(self, target: LinkTarget, info: Stat, dest: str, options: GetOptions, tally: Tally) -> int:
-        from p2pfs.client.download.encrypted_dir import EncryptedDirDownload
-
         download = EncryptedDirDownload(self._calls, self._deadline, tally, info.bytes, target.key, self.link.path)
         origin = self._origin(target, options)
         return download.download(self.link.cid, dest, self._part_key, origin, target.attrs, self._total_size())

@@ -1,20 +1,18 @@
 """Loads the user's encryption secrets, the key file and the passphrase. Neither leaves this process."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+lazy import getpass
 
 from p2pfs import errors
 from p2pfs.base.secret_permissions import is_mounted_secret
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.settings import KEY_SOURCES, MAX_BYTES, Settings, read_settings
-
-if TYPE_CHECKING:
-    from p2pfs.formats.crypt.links import EncryptedLink
+lazy from p2pfs.formats.crypt import keys
+lazy from p2pfs.formats.crypt.keys import parse_key_file
+lazy from p2pfs.formats.crypt.links import EncryptedLink
 
 Passphrase = str | bytes | Callable[[], str | bytes]
 
@@ -50,8 +48,6 @@ class Secrets:
         """Return the root key of a link. Raises what `key_file` and `passphrase` raise."""
         if link.kind == "link":
             return link.value
-        from p2pfs.formats.crypt import keys
-
         if link.kind == "key-file":
             return keys.key_from_file(self.key_file(), link.value)
         # Cache the last key: derivation deliberately takes half a second and 128 MiB, and links are often reused.
@@ -91,8 +87,6 @@ def ask_passphrase(path: str | None, is_new: bool) -> str | bytes:
     given = os.environ.get("P2PFS_PASSPHRASE")
     if given or not sys.stderr.isatty():
         return given or ""
-    import getpass
-
     try:
         entered = getpass.getpass("passphrase: ")
         if is_new and getpass.getpass("again: ") != entered:
@@ -119,8 +113,6 @@ def read_secret_file(path: str) -> bytes:
 
 def read_key_file(path: str) -> bytes:
     """Return the 32-byte secret in a key file. Raises NotFound, Refused, UsageError."""
-    from p2pfs.formats.crypt.keys import parse_key_file
-
     try:
         return parse_key_file(read_secret_file(path))
     except errors.UsageError as error:

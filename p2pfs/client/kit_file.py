@@ -1,7 +1,5 @@
 """Reads a recovery kit from a file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Runs jobs in a few threads, ahead of the caller that takes their results."""
 
-from __future__ import annotations
-
 import collections
 import itertools
 import os

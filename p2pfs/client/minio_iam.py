@@ -9,8 +9,6 @@ The tables say what MinIO requires for the requests that each role permits (`gat
 `gateway/s3/authorization.py`). `tests/cluster/access/test_key_import_minio.py` compares the two servers.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import re

@@ -1,7 +1,5 @@
 """Reads the credentials for a mirror's source. The cluster keeps them, so the files are needed only once."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,9 +1,8 @@
 """Renders responses in notebooks and converts them to JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
+lazy import html
 
 from p2pfs.formats.json_records import encode
 
@@ -38,8 +37,6 @@ def _cell(value: Any) -> str:
 
 
 def _escape(text: str) -> str:
-    import html  # imported late, so that commands start faster
-
     return html.escape(text)
 
 

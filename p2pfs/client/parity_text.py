@@ -1,7 +1,5 @@
 """Describes erasure coding in words, for the command line and the dashboard."""
 
-from __future__ import annotations
-
 from p2pfs import errors
 from p2pfs.formats.redundancy import Coding, Redundancy
 from p2pfs.formats.stripes.status_records import StripeCounts

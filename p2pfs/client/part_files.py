@@ -4,8 +4,6 @@ The part's name includes the CID, so a repeated get resumes it and a get of othe
 locked while in use, and is never opened through a symbolic link.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl
@@ -15,10 +13,12 @@ import re
 import stat
 import time
 from collections.abc import Iterator
+lazy import tempfile
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.local.node_files import check_not_of_node
+lazy from p2pfs import units
 
 PART_SUFFIX = ".p2pfs-part"
 LOCK_WAIT_S = 3.0
@@ -157,8 +157,6 @@ def check_space(part: str, target: str, size_bytes: int) -> None:
     disk = os.statvfs(os.path.dirname(part) or ".")
     free = (disk.f_bavail if os.geteuid() else disk.f_bfree) * disk.f_frsize
     if disk.f_blocks and size_bytes > free and size_bytes > free + _disk_usage(part):
-        from p2pfs import units
-
         raise errors.NoSpace(
             f"{target}: {units.format_size(size_bytes)} are needed, but {units.format_size(free)} are free there"
         )
@@ -231,8 +229,6 @@ def _open_part(path: str, mode: int) -> int:
 
 def keeps_rights(folder: str) -> bool:
     """Return whether a new private file there is ours alone. On exFAT and NTFS, the mount decides for all files."""
-    import tempfile  # slow to load, and rarely needed
-
     with tempfile.NamedTemporaryFile(prefix=".", suffix=PART_SUFFIX, dir=folder or ".") as probe:
         st = os.fstat(probe.fileno())
     return st.st_uid == os.geteuid() and not st.st_mode & 0o077

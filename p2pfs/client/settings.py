@@ -1,7 +1,5 @@
 """Reads the user's client.ini, and chooses the node. Arguments override the environment, which overrides that file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
@@ -9,6 +7,8 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.client.rpc.connection_pool import default_address, is_socket_path
+lazy from p2pfs.base import ini
+lazy from p2pfs.formats.ipld.import_profile import CHUNKERS
 
 KEY_SOURCES = ("link", "key-file", "passphrase", "convergent")
 """The possible sources of an encryption key."""
@@ -71,9 +71,6 @@ def read_settings(path: str | None = None) -> Settings:
 
 
 def _parse(data: bytes, path: str) -> Settings:
-    from p2pfs.base import ini  # imported late, since few users have the file
-    from p2pfs.formats.ipld.import_profile import CHUNKERS
-
     def read_local_path(text: str) -> str | None:
         return ini.read_path(text) if text else None
 
@@ -101,8 +98,6 @@ def _parse(data: bytes, path: str) -> Settings:
 
 
 def _read_node(text: str) -> str:
-    from p2pfs.base import ini
-
     return ini.read_path(text) if text and is_socket_path(text) else text
 
 
@@ -159,8 +154,6 @@ def _resolve_source(
         raise errors.UsageError(f"{names[0]} and {names[1]} both select a node; give only one")
     clusters = read().clusters
     if cluster not in clusters:
-        from p2pfs.base import ini
-
         hint = ini.did_you_mean(cluster, clusters) if clusters else ", nor any other"
         raise errors.UsageError(f"{names[1]}: {settings_path()} has no [cluster {cluster}]{hint}")
     location = clusters[cluster]

@@ -1,7 +1,5 @@
 """Counts the bytes that a `get` has fetched and reused, and reports its progress."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import NamedTuple

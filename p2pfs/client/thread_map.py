@@ -1,7 +1,5 @@
 """Runs per-segment jobs in a few threads and yields the results in order. The jobs read and encrypt without the GIL."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial

@@ -3,8 +3,6 @@
 Losing them only costs time, or those addresses.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

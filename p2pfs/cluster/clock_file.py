@@ -3,8 +3,6 @@
 The file has one line: the two numbers of a `Checkpoint`, then the CRC-32 of the preceding text in hex.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

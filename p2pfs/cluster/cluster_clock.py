@@ -3,8 +3,6 @@
 The rules are in `cluster/cluster_time.py`.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

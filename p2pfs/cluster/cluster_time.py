@@ -6,8 +6,6 @@ All values are milliseconds. `wall_ms` is this node's wall clock. `uptime_ms` is
 cannot be adjusted. An *offset* is a wall clock minus `uptime_ms`; it stays constant until that clock jumps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 

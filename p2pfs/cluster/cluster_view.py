@@ -1,7 +1,5 @@
 """Combines the membership table, shard placement and peer connections into one view of the cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

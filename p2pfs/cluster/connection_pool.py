@@ -16,8 +16,6 @@ aborted request would take the following ones with it. Pipelining and more buffe
 ms.
 """
 
-from __future__ import annotations
-
 import collections
 import math
 import time

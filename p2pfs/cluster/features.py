@@ -4,18 +4,14 @@ Every node relays and saves a member's `version`, so the table answers without a
 down.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import re
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
+lazy from p2pfs.cluster.swim.member import Member
 
-if TYPE_CHECKING:  # the client imports this module, and has no members
-    from p2pfs.cluster.swim.member import Member
 _BEFORE = re.compile(r"0\.[0-8]\b")
 _SAME = re.compile(r"0\.9\b")
 

@@ -3,8 +3,6 @@
 It is deleted with `Feature.CURRENT_VERBS`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol

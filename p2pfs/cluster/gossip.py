@@ -3,8 +3,6 @@
 The rules are in `cluster/swim/membership.py`; this module adds only the connections and the clock.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

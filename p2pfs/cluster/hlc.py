@@ -5,8 +5,6 @@ Source: Kulkarni, Demirbas, Madappa, Avva and Leone, "Logical Physical Clocks", 
 carries into the milliseconds.
 """
 
-from __future__ import annotations
-
 from p2pfs import errors
 
 COUNTER_BITS = 16

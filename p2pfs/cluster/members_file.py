@@ -5,8 +5,6 @@ lost its catalog must not conclude that it is alone and acknowledge writes that 
 and the file has a second copy, so one damaged or outdated file loses no member.
 """
 
-from __future__ import annotations
-
 import io
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Saves the list of members and the revoked IDs in the data directory whenever they change."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

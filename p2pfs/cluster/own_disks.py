@@ -1,7 +1,5 @@
 """This node's disks in the cluster: their present state, which gossip lags behind, and the copies that they keep."""
 
-from __future__ import annotations
-
 from xxhash import xxh3_128_hexdigest
 
 from p2pfs.cluster.cluster_view import Cluster

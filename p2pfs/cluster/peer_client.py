@@ -4,8 +4,6 @@ Separate pools keep urgent and bulk traffic apart: `probe` (SWIM), `catalog` (pi
 `bulk` (blocks).
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import secrets

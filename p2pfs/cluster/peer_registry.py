@@ -1,7 +1,5 @@
 """Keeps a `Peer` for each member that this node talks to, and opens connections to arbitrary addresses."""
 
-from __future__ import annotations
-
 import functools
 import ssl
 import time

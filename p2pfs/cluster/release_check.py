@@ -5,8 +5,6 @@ HELLO says nothing of the kind. A caller is therefore judged by the version in i
 leaves a doubt: early builds call themselves 0.9.0 too, and a saved row may be from before an upgrade.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -4,8 +4,6 @@ A node that cannot be dialed keeps one spare connection open to each member that
 The member responds when it needs the connection, and from then on client and server have swapped roles.
 """
 
-from __future__ import annotations
-
 import collections
 import logging
 import math

@@ -1,7 +1,5 @@
 """Persists the list of revoked ids, one per line, in two copies next to the member list."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

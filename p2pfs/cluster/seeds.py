@@ -7,8 +7,6 @@ A seed that was never met is retried in any case. New nodes that found each othe
 remain a cluster of their own.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 import time

@@ -1,7 +1,5 @@
 """Declares the verbs with which members keep track of each other (docs/internals/PROTOCOL.md, section 7)."""
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple, Self
 
 from p2pfs import errors

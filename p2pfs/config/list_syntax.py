@@ -1,7 +1,5 @@
 """Splits the value of a list option, written as for a shell, JSON, YAML or MinIO. Functions raise UsageError."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

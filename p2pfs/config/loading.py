@@ -3,8 +3,6 @@
 Every problem raises a ConfigError that names the source, the key, the allowed values and the closest valid name.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import re

@@ -1,7 +1,5 @@
 """How many cores and how much memory this process may use: the machine's, or less in a container or a service."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

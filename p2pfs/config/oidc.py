@@ -1,7 +1,5 @@
 """The values of `[oidc]`: identity providers, and the rules that give their users rights."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple

@@ -6,8 +6,6 @@ option needs one field here and the code that reads it; do not add one that noth
 Durations are seconds (float) and sizes are bytes (int). An unset path is None, and any other unset string is "".
 """
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import re

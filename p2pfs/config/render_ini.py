@@ -1,7 +1,5 @@
 """Renders the option table as the INI file of `--print-config` and of a new node."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Container
 

@@ -1,7 +1,5 @@
 """The value types of options, and how each is parsed, printed and described."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import secrets

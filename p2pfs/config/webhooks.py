@@ -1,7 +1,5 @@
 """The values of `[s3] webhooks` and `[alerts]`: the targets of event notifications and of alerts."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ A block's lease lasts `gc_grace` from its last write or renewal, so an open uplo
 `Uncommitted` has the writes that count for `repair/horizon.py` although they hold no leases.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import math

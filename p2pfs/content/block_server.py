@@ -1,7 +1,5 @@
 """Serves the requests with which other members find, store and read this node's blocks (`protocol/block_verbs.py`)."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence

@@ -5,8 +5,6 @@ Every block in flight holds a buffer, so the pools and the read windows grow wit
 as the memory allows.
 """
 
-from __future__ import annotations
-
 from p2pfs.base import linux
 from p2pfs.config import Config, machine
 from p2pfs.disks.buffers import BufferPool

@@ -1,7 +1,5 @@
 """Lays out the blocks of a run in as few pool buffers as they need."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from p2pfs import errors

@@ -3,8 +3,6 @@
 When one upload needs its buffers back, its MD5 job also hashes the waiting leaves of others, at almost no cost.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Fetches a verified block from the local disk, from its owners, or from any other member that has it."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Asks several members in parallel which blocks they have, using HAVE with a separate list for each."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Mapping, Sequence, Sized
 

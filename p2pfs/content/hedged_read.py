@@ -1,7 +1,5 @@
 """Reads one block from peers: tries the owners first, hedges slow requests, and finally asks all members."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import time

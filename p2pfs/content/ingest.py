@@ -3,8 +3,6 @@
 Large files arrive leaf by leaf (`leaf_ingest.py`). Small files, directories and symlinks arrive whole.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

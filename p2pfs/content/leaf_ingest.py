@@ -5,8 +5,6 @@ concurrency. A leaf is read once, and from the same buffer it is hashed for its 
 added to the file's plain SHA-256. That last hash must be computed in order, so the batches of a file form a chain.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 Progress is sent as a PART every half second, which also detects a client that has disconnected.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator

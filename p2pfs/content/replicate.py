@@ -1,7 +1,5 @@
 """Writes a block to the nodes that own it, falling back to the next-ranked nodes if an owner fails."""
 
-from __future__ import annotations
-
 import collections
 import functools
 import itertools

@@ -8,8 +8,6 @@ pin arrives. An open upload prevents that: it has renewed the block, and before 
 since when its open uploads rely on theirs (docs/internals/REMOVAL.md#open-uploads).
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Gives the content of one pending record its new layout, and confirms it. This only adds blocks."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence, Set

@@ -1,7 +1,5 @@
 """Puts stored content into stripes, as much of it as a budget of space allows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
 from typing import Unpack

@@ -1,7 +1,5 @@
 """Handles CONVERT, which marks pins and objects as pending for `worker.py`, and RAISE, which adds replicas to pins."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

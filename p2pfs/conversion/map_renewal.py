@@ -4,8 +4,6 @@ Storing or importing the content again writes new stripes, but leaves other reco
 object, another name, an earlier version. They would be reported as lost for ever.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -1,7 +1,5 @@
 """Finds, counts and changes the pins and objects that wait for a conversion to another redundancy policy."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from operator import methodcaller

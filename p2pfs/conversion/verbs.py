@@ -1,7 +1,5 @@
 """The verbs that give stored content another redundancy policy (docs/internals/PARITY.md)."""
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from p2pfs.formats.json_records import between

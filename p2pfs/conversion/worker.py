@@ -5,8 +5,6 @@ member or another starts on it again, and finds the blocks that were already wri
 is too small is converted in rounds: each records the stripes so far, which frees the replicas of their leaves.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -4,8 +4,6 @@ Nothing here opens a device or a file on it. So it wakes no drive, and works in 
 /dev/sdX. What cannot be read is unknown, and no error. `root` is another one only in tests.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections import Counter

@@ -1,7 +1,5 @@
 """Knows the drives of a node's disks, and remembers them in `data_dir`, since a dead one no longer tells its serial."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import json

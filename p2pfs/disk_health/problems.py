@@ -1,7 +1,5 @@
 """Turns the states of a node's disks into problems with remedies, and finds disks that share a device."""
 
-from __future__ import annotations
-
 import collections
 import shlex
 from collections.abc import Container, Iterable, Iterator, Mapping, Sequence

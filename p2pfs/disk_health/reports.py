@@ -1,7 +1,5 @@
 """Reports the disks of this node, without I/O, and of the cluster, and how many replicas they can hold."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

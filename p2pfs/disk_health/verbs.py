@@ -1,7 +1,5 @@
 """A disk's state as nodes report it, and the verb that asks for it (docs/internals/DISKS.md)."""
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from p2pfs.disks.fill_level import MAX_DISKS

@@ -10,8 +10,6 @@ time. A node with a fast one would retain garbage for longer, so no stamp is muc
 confirm.
 """
 
-from __future__ import annotations
-
 import math
 import time
 

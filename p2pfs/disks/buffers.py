@@ -12,8 +12,6 @@ buffers only while it holds none. A hedged request is skipped if no buffer is fr
 a greenlet or thread may still read it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import time

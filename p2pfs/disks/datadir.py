@@ -1,7 +1,5 @@
 """Manages the data directory: durable writes, the process lock and the format version."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import errno

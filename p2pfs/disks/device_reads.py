@@ -1,7 +1,5 @@
 """Reads what is on the device instead of in the page cache. Remembers what is reread, and what is slow to fail."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """How full a disk is, in the levels on which placement and repair act (docs/internals/DISKS.md)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.formats.ipld.dagpb import MAX_BLOCK_BYTES

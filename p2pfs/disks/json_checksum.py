@@ -1,7 +1,5 @@
 """Stores a checksum as the last field of a one-line JSON object. Readers that do not know the field ignore it."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

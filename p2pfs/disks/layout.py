@@ -13,8 +13,6 @@
 blocks over their allocation groups, and cleanup at startup scans 16 directories instead of every block.
 """
 
-from __future__ import annotations
-
 from p2pfs import errors
 from p2pfs.formats.ipld.multihash import BLAKE3, DIGEST_SIZES, SHA2_256, SHA2_512, Multihash
 from p2pfs.formats.placement import SHARDS

@@ -11,8 +11,6 @@ A write goes on from here to its sync as follows:
    `write_files`: syncs each file and its directory.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Collection, Iterator, Sequence
 

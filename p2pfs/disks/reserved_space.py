@@ -1,7 +1,5 @@
 """Files that hold space, and an inode, for the writes that make room on a full disk."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -3,8 +3,6 @@
 An index can be rebuilt, so it is opened exclusively, and deleted after any error.
 """
 
-from __future__ import annotations
-
 import abc
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """The checksums of S3, which the gateway or the node computes, whichever reads the body of an upload."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import importlib

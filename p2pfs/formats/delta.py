@@ -7,13 +7,12 @@ a store as for a get (docs/internals/DELTA.md).
 What is rebuilt is verified against its CID. So xxh3 is enough for chunks, and a collision costs only a second try.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Annotated, NamedTuple
 
 from xxhash import xxh3_64_intdigest
+lazy from pyfastcdc import FastCDC
 
 from p2pfs import errors
 from p2pfs.formats.ipld.multihash import Buffer
@@ -101,8 +100,6 @@ class Signer:
     """Describes one range, whose bytes come in pieces. The result does not depend on where the pieces end."""
 
     def __init__(self, chunk_bytes: int) -> None:
-        from pyfastcdc import FastCDC  # imported late, since most commands compare nothing
-
         self._cutter = FastCDC(chunk_bytes, min_size=chunk_bytes // 4, max_size=4 * chunk_bytes)
         self._rest = b""
 

@@ -7,8 +7,6 @@ the markers `Key`, `ParsedBy`, `REQUIRED` and `INLINE`.
 A lambda in an annotation cannot see the names of its module: put it into an alias.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 import typing

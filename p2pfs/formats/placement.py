@@ -22,8 +22,6 @@ so heavier members get slightly less. If there are no more zones than owners, ev
 of its members' weights.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from array import array

@@ -3,8 +3,6 @@
 docs/internals/OUTPUT.md lists the actions.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import Annotated, NamedTuple

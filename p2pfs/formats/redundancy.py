@@ -1,7 +1,5 @@
 """The redundancy policy, replicas or an erasure code, and how a pin or an object records it."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any, NamedTuple

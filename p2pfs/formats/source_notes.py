@@ -4,8 +4,6 @@ The notes travel with the pin (docs/internals/STORE.md#the-field-notes). Where t
 stands in for the paths in it. That errs on the safe side: `get` then deletes less, and opens less to other users.
 """
 
-from __future__ import annotations
-
 import json
 import zlib
 from collections.abc import Container, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Parses the REFs that name a version of a pin by a part of its CID or by a date (docs/internals/PROTOCOL.md)."""
 
-from __future__ import annotations
-
 import calendar
 import re
 from typing import NamedTuple

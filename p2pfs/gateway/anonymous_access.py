@@ -3,8 +3,6 @@
 Handlers get this client instead of the plain one, so the check applies wherever a name is resolved.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator, Mapping
 
 from werkzeug.wrappers import Request

@@ -1,7 +1,5 @@
 """Authorizes the console's requests of an access key, by asking what the equivalent S3 request would be told."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from werkzeug.wrappers import Request

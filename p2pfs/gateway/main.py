@@ -1,7 +1,5 @@
 """The entry point of a gateway process. `p2pfs/node/gateway_supervisor.py` starts, configures and stops it."""
 
-from __future__ import annotations
-
 import functools
 import gc
 import json
@@ -11,7 +9,6 @@ import signal
 import socket
 import ssl
 import sys
-from typing import TYPE_CHECKING
 
 from p2pfs import green
 from p2pfs.base import logs, out_of_memory
@@ -26,11 +23,9 @@ from p2pfs.gateway.web.event_stream import FEED
 from p2pfs.net.pacing.spool import SpoolLimits
 from p2pfs.net.pem import load_chain
 from p2pfs.net.tls import load_pem
-
-if TYPE_CHECKING:
-    from p2pfs.gateway.router import Router
-    from p2pfs.gateway.s3.application import S3Application
-    from p2pfs.gateway.website import WebsiteApplication
+lazy from p2pfs.gateway.router import MOUNTS, SHARE_MOUNT, Router
+lazy from p2pfs.gateway.s3.application import S3Application
+lazy from p2pfs.gateway.website import WebsiteApplication
 
 log = logging.getLogger(__name__)
 
@@ -121,15 +116,9 @@ def _select_by_name(by_name: dict[str, ssl.SSLContext], sock: ssl.SSLObject, nam
 def _create_app(section: str, node: NodeClient) -> Router | S3Application | WebsiteApplication:
     """Create the WSGI application for a configuration section, importing only that application."""
     if section == "s3":
-        from p2pfs.gateway.s3.application import S3Application
-
         return S3Application(node)
     if section == "website":
-        from p2pfs.gateway.website import WebsiteApplication
-
         return WebsiteApplication(node)
-    from p2pfs.gateway.router import MOUNTS, SHARE_MOUNT, Router
-
     return Router(node, (SHARE_MOUNT,) if section == "share" else MOUNTS)
 
 

@@ -3,8 +3,6 @@
 A request for popular content then only has to send the body. Range requests and conditional requests bypass the cache.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math
@@ -36,6 +34,7 @@ from p2pfs.gateway.share import handler as share
 from p2pfs.gateway.web import console_pages, event_stream, health_and_metrics, login
 from p2pfs.protocol.rights import Right
 from p2pfs.shares import share_links
+lazy from p2pfs.gateway.console_key_checks import KeyChecks
 
 log = logging.getLogger(__name__)
 
@@ -104,8 +103,6 @@ class Router:
 
     def _guard(self, request: Request, principal: Principal) -> CallerNode:
         if principal.access_key:
-            from p2pfs.gateway.console_key_checks import KeyChecks  # it imports all of S3
-
             checks = KeyChecks(self._node, request, principal, self.authenticator.credentials)
             return CallerNode(self._node, request, principal, checks)
         if principal.is_anonymous:

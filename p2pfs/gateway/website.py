@@ -3,8 +3,6 @@
 The website port reads no credentials: every visitor is an anonymous S3 caller.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import logging

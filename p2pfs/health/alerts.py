@@ -1,7 +1,5 @@
 """Decides when an alert is due, and which member sends it. Each target, such as `ntfy`, is decided by itself."""
 
-from __future__ import annotations
-
 import collections
 import hashlib
 import re

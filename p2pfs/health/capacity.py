@@ -4,8 +4,6 @@ Placement goes by weight, not by free space. So the estimate fills the disks at 
 takes out each one that becomes full, and ends when too few are left for a block's replicas or for a stripe.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The history of the cluster's used space, and the forecast of when it is full. All sizes include redundancy."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Sequence
 from typing import Literal, NamedTuple

@@ -1,7 +1,5 @@
 """The verbs behind the console's charts: the state of each shard, the traffic of the last hour, and the past."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterable, Sequence

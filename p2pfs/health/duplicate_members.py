@@ -1,7 +1,5 @@
 """Detects members that have the same name."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """What has happened on a node, for the console: failures, repairs, scrubs and alerts. Times are Unix seconds."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -4,8 +4,6 @@ This happens whether or not anyone runs `status`. Each node logs only what it kn
 Disk failures are logged by `repair/disks/disk_monitor.py`.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from dataclasses import dataclass

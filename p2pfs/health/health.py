@@ -1,7 +1,5 @@
 """Combines the audit results of all nodes into the cluster health that `status` reports."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The Raft group as operators see it, put together from what each node reports: leader, voters, lag, and quorum."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping, Sequence
 from typing import Annotated, NamedTuple
 

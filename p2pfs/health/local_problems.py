@@ -1,7 +1,5 @@
 """Collects the faults that make the cluster unhealthy: those of the workers, and those that no worker watches."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 

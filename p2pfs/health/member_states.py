@@ -1,7 +1,5 @@
 """The states of members as operators see them: one that is dead but only away is no problem."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from p2pfs.cluster.cluster_view import Cluster

@@ -1,7 +1,5 @@
 """Detects that too few nodes are available for the replication factor, which repair cannot fix."""
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Reports on erasure coding for STATUS, ROOM and METRICS: what the cluster's policy gives, and what is in its way."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Records what the console shows of the past: the space of the cluster, and this node's events and traffic."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time

@@ -1,7 +1,5 @@
 """Computes used space, free space and what fits, and the space that removed files still occupy."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence

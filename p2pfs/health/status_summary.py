@@ -4,8 +4,6 @@ The command line, the alerts and the console all show this. Reasons arrive as te
 is not recognized here is shown whole, as a problem.
 """
 
-from __future__ import annotations
-
 import itertools
 import re
 from collections.abc import Iterator, Mapping

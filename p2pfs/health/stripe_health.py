@@ -1,7 +1,5 @@
 """Says what the counts of stripes mean: their problems, the time of their repair, their cost, and what they survive."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 
 from p2pfs.formats.problems import Advice, DownMember, Problem, lost_problem

@@ -1,7 +1,5 @@
 """Computes the health of the cluster by collecting and summing the audit results of all members."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass

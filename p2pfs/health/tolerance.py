@@ -1,19 +1,15 @@
 """Computes what lowers the losses that the redundancy policy survives: the voters' majority, and members that are away.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from itertools import accumulate
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.formats.stripes.status_records import Survival
 from p2pfs.health.ledger_view import LedgerView
-
-if TYPE_CHECKING:  # the client imports this module, and has no members
-    from p2pfs.cluster.swim.member import Member
+lazy from p2pfs.cluster.swim.member import Member
 
 
 class Majority(NamedTuple):

@@ -1,7 +1,5 @@
 """The verbs that report on the health and the space of a node and its cluster (docs/internals/OUTPUT.md)."""
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from p2pfs.disk_health.verbs import DiskReport, ReportedDisks

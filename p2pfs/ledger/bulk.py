@@ -1,7 +1,5 @@
 """Supports work on the ledger: reading in pages or from one snapshot, submitting changes, and retrying."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Records the changes of a discarded local ledger history as conflicts, so all nodes report them and keep the data."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Iterator

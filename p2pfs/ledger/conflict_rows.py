@@ -6,8 +6,6 @@ history. Its value is that row's value, or `{"removes": SEQ}` if the discarded h
 wrote.
 """
 
-from __future__ import annotations
-
 import json
 
 from p2pfs.ledger.rows import Row, RowKey

@@ -1,7 +1,5 @@
 """Checks the local ledger in the background, against its own checksums and against the replicas on other nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -7,8 +7,6 @@ Its promise would also have named the members that it knows, through which two f
 counts only for a node that it knows, and that knows all of those.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 

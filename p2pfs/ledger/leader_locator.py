@@ -4,8 +4,6 @@ A learner has no election timeout, and gets no error from a frozen leader, so it
 that is cut off from the leader sends its requests to the voters that are not.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from typing import NamedTuple

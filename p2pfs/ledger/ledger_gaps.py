@@ -4,8 +4,6 @@ A gap is a row, so that every member knows of it, also after a restart. Buckets 
 until the operator accepts the loss: the blocks of the missing objects may still be there.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 Concurrent requests are batched: they share one message, one proposal and one disk sync.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import time

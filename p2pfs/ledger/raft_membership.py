@@ -1,7 +1,5 @@
 """Manages the Raft group: bootstraps the ledger, keeps learners up to date, and selects the voters."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

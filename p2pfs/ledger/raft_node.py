@@ -4,8 +4,6 @@ Steps that arrive during a disk write are merged into one, so that they share a 
 belongs to a discarded history, is replaced while the node runs.
 """
 
-from __future__ import annotations
-
 import bisect
 import collections
 import contextlib

@@ -1,7 +1,5 @@
 """Carries Raft messages between nodes, in requests and their responses."""
 
-from __future__ import annotations
-
 import collections
 import logging
 from collections.abc import Callable

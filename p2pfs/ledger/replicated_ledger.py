@@ -1,7 +1,5 @@
 """Assembles the components that replicate the ledger, and provides their status and operator actions."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import time

@@ -6,8 +6,6 @@ and only one of two competing conditional writes may succeed. So Raft orders all
 writer read them.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping
 from json.encoder import encode_basestring_ascii

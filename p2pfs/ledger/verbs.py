@@ -1,7 +1,5 @@
 """Declares the verbs with which members replicate the ledger (docs/internals/CATALOG.md)."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from typing import Annotated, Any, NamedTuple

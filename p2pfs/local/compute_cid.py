@@ -4,8 +4,6 @@ A few native threads hash the leaves, and also read them where possible. The tre
 few leaves, whatever the input size.
 """
 
-from __future__ import annotations
-
 import collections
 import itertools
 import os
@@ -14,7 +12,8 @@ import threading
 from collections.abc import Callable
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, NamedTuple, Protocol, Self
+from typing import NamedTuple, Protocol, Self
+lazy from concurrent.futures import Future
 
 from p2pfs import errors
 from p2pfs.base.sparse import is_hole
@@ -26,9 +25,6 @@ from p2pfs.formats.ipld.import_profile import Chunker, Profile, fixed_chunks
 from p2pfs.formats.ipld.multihash import Multihash, hash_zeros, multihash
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.local.tree_walk import ReadFailed, is_unchanged, opened, reading, scan
-
-if TYPE_CHECKING:
-    from concurrent.futures import Future
 
 THREADS = min(4, max(2, os.cpu_count() or 2))
 MAX_IN_FLIGHT = THREADS + 2

@@ -1,7 +1,5 @@
 """Selects the files of a directory upload, and records those that could not be stored."""
 
-from __future__ import annotations
-
 import stat
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -7,12 +7,12 @@ directories anyway.
 Unlike in git, accents match whether they are composed or not, and `./secret` means `/secret` instead of nothing.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Iterable
 from typing import NamedTuple
+
+lazy from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern
 
 from p2pfs import errors
 
@@ -39,8 +39,6 @@ class Pattern(NamedTuple):
 
 def compile_pattern(line: str) -> Pattern | None:
     """Compile a line, or return None if it is blank or a comment. Raises ValueError."""
-    from pathspec.patterns.gitignore.spec import GitIgnoreSpecPattern  # imported lazily: few uploads need it
-
     text = line if line.endswith("\\ ") else line.rstrip()
     try:
         pattern = GitIgnoreSpecPattern(_DOT.sub(r"\1/", unicodedata.normalize("NFC", text)).removesuffix("/"))

@@ -6,8 +6,6 @@ A copy of a running node's files is inconsistent and holds its secrets, and writ
 stored since. This goes by what is there, and so also finds nodes that are stopped, or belong to another cluster.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -1,7 +1,5 @@
 """Tells a download what the source of a version was like. What no notes say is taken as private, and as not deleted."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """Finds the exclude patterns that match nothing in a scan, and tries them as tar, restic or rsync would read them."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator, Sequence

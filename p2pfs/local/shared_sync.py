@@ -1,11 +1,11 @@
 """Lets the many small files of a download share one sync."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os
 import threading
+
+lazy from p2pfs.base import syncfs
 
 SINGLE_SYNCS = 128
 """So many are synced one by one, because `syncfs` also waits for all that other programs have written."""
@@ -35,8 +35,6 @@ class SharedSync:
     def add(self, fd: int) -> bool:
         """Take a complete file or directory, and return whether it is durable already. Raises OSError."""
         if next(self._count) == SINGLE_SYNCS:
-            from p2pfs.base import syncfs  # ctypes is slow to load
-
             with contextlib.suppress(OSError):
                 if syncfs.is_supported(f"/proc/self/fd/{self._folder}"):
                     self._device = os.fstat(self._folder).st_dev
@@ -50,8 +48,6 @@ class SharedSync:
         """Make all that was added durable. Raises OSError, also ever after: the kernel reports a loss only once."""
         with self._lock:
             if self._is_due and self._error is None:
-                from p2pfs.base import syncfs
-
                 self._is_due = False
                 try:
                     syncfs.sync_file_system_of(self._folder)

@@ -4,8 +4,6 @@ A scan follows no symbolic link except the one that the user named, opens no spe
 `FileSelection` says which entries to include and records those that were skipped.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Chooses the disks that hold a copy of the node's metadata, and writes to them in each disk's own threads."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

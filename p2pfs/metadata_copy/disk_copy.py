@@ -6,8 +6,6 @@ when a durable manifest no longer lists it. Two manifests are overwritten in tur
 What was acknowledged since the last update is in the copy's tail (`tail.py`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

@@ -5,8 +5,6 @@ changed since the backup, to `superseded/`, from where the node records those ch
 newer until the last step, so an interrupted merge is simply repeated.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

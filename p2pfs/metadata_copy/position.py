@@ -4,8 +4,6 @@ A copy is newer if it has come further than `data_dir` had at the first start af
 position would not do: an outdated `data_dir` that runs without its disks soon overtakes them, on another history.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -5,8 +5,6 @@ that it has not. So the catalog is always restored as incomplete, which blocks g
 operator confirms it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -1,7 +1,5 @@
 """Keeps a node with an outdated `data_dir` from overwriting the metadata on its disks, and from collecting blocks."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

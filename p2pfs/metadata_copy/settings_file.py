@@ -1,7 +1,5 @@
 """Keeps the options of a node with disks in `data_dir`, from where they are copied with its metadata."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -7,8 +7,6 @@ and no free space. One is begun anew once the disk's manifest covers all of its 
 The tails of all disks are read together, so a single one may have gaps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Keeps the copy of the metadata on the `[storage] disks` up to date."""
 
-from __future__ import annotations
-
 from p2pfs import errors, green
 from p2pfs.cluster import revoked_file
 from p2pfs.cluster.cluster_view import Cluster

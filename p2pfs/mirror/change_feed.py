@@ -1,7 +1,5 @@
 """The source's side: shows rows and pins to a mirror, and remembers how far it has come."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 from collections.abc import Iterable, Sequence

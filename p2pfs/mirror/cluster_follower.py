@@ -1,7 +1,5 @@
 """Follows another cluster by its state: the ledger's changed rows, and the catalog's changed partitions."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

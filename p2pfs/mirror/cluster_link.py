@@ -1,7 +1,5 @@
 """The connections to a source cluster, and the checks of its responses."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import ssl

@@ -1,7 +1,5 @@
 """Reads a mirror's rows from this node's ledger."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import time

@@ -1,7 +1,5 @@
 """Writes a mirror's copy. Nothing else does, and it retains every row that it replaces."""
 
-from __future__ import annotations
-
 import collections
 import itertools
 import logging

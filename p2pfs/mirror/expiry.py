@@ -1,7 +1,5 @@
 """Deletes what a mirror has retained for long enough, and whole mirrors."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator
 from itertools import batched

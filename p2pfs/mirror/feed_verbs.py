@@ -1,7 +1,5 @@
 """The only verbs that a mirror may send to its source (docs/internals/PROTOCOL.md#mirrors)."""
 
-from __future__ import annotations
-
 import struct
 from typing import Annotated, Literal, NamedTuple
 

@@ -1,7 +1,5 @@
 """Handles MIRRORS, with which operators manage this cluster's mirrors."""
 
-from __future__ import annotations
-
 import collections
 import logging
 import os

@@ -1,7 +1,5 @@
 """Creates and changes mirrors, and passes operators' requests to the node that runs them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re
@@ -24,6 +22,8 @@ from p2pfs.mirror.source_rows import standby_settings
 from p2pfs.mirror.verbs import Command
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.restore.ledger_merge import Scope
+lazy from p2pfs.mirror.s3.follower import S3Source
+lazy from p2pfs.mirror.s3.http_client import Server
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 RETAIN_S = 30 * 86400.0
@@ -51,9 +51,6 @@ def open_source(site: MirrorSite, mirror: Mirror) -> Source:
 
 def _open_s3(site: MirrorSite, mirror: Mirror, credentials: dict[str, str]) -> Source:
     """The imports would stall the hub, and cost memory that other nodes need not spend."""
-    from p2pfs.mirror.s3.follower import S3Source
-    from p2pfs.mirror.s3.http_client import Server
-
     return S3Source(Server(mirror.source, credentials, site.local.run), mirror.only)
 
 

@@ -1,7 +1,5 @@
 """Notices when a source deletes or overwrites much of what it had, as ransomware does."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

@@ -4,8 +4,6 @@ Only its mirror may change a mirrored bucket. After a promotion, each version is
 the mirror's history stays whole whatever the source's rules and keys do, and a promotion copies nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from p2pfs.buckets.mirror_write_guard import violated_claim

@@ -1,7 +1,5 @@
 """What mirrors need of the node that keeps them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

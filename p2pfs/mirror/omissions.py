@@ -1,7 +1,5 @@
 """Counts and names what a source has and p2pfs cannot keep, in few enough bytes for the row of a mirror's progress."""
 
-from __future__ import annotations
-
 import collections
 import json
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ Each row has the epoch in which it `arrived`. When the source replaces or delete
 well. It belongs to the checkpoints from the first up to, but without, the second. No date of the source has a say.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

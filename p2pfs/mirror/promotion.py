@@ -1,7 +1,5 @@
 """Turns a mirror's copy into this cluster's own buckets, pins and access keys."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from itertools import batched

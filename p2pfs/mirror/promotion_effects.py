@@ -3,8 +3,6 @@
 Every value here is the source's. It is only shown, so that none can make a promotion fail.
 """
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 import functools

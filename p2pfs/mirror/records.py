@@ -4,8 +4,6 @@ Objects and versions are ordinary rows, so that S3 reads them. Pins, access keys
 kinds of the mirror's own, where they have no effect.
 """
 
-from __future__ import annotations
-
 import fnmatch
 from typing import Literal, NamedTuple
 

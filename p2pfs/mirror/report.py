@@ -1,7 +1,5 @@
 """Describes mirrors for `status`, the metrics and `mirror ls`."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections.abc import Iterator, Mapping

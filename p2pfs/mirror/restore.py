@@ -1,7 +1,5 @@
 """Makes an earlier state of a mirrored bucket, prefix or pin available under a new name. No data is copied."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import batched
 

@@ -1,7 +1,5 @@
 """What a mirror needs of its source, and what all kinds of sources share."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, Protocol

@@ -1,7 +1,5 @@
 """Checks and compares the rows of a source, which may be hostile."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The verb with which operators manage mirrors. Times are Unix seconds by the mirror's clock."""
 
-from __future__ import annotations
-
 from typing import Annotated, Literal, NamedTuple
 
 from p2pfs.formats.json_records import PRINTABLE, at_most, between

@@ -1,7 +1,5 @@
 """Runs the rounds of all mirrors on the Raft leader. Their state is in the ledger, so the next leader goes on."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import logging

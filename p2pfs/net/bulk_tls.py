@@ -4,8 +4,6 @@ A thread moves as much of a body as it can within a short time. The connection's
 with its timeouts. So slow peers tie up no threads.
 """
 
-from __future__ import annotations
-
 import _socket
 import functools
 import ssl

@@ -10,8 +10,6 @@ organizational unit of the subject, such as `p2pfs-read`, so any CA can issue su
 An invitation token is also a secret. Its CA authenticates the inviting node and the guest to each other.
 """
 
-from __future__ import annotations
-
 import base64
 import datetime
 import hashlib

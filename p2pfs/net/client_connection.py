@@ -1,12 +1,11 @@
 """The client side of a connection: it sends requests and reads their responses in order."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import ssl
 
 from p2pfs import errors
 from p2pfs.net import dns
@@ -14,12 +13,9 @@ from p2pfs.net.framed_socket import Stream
 from p2pfs.net.timeouts import PollPeer, TimeLimits, no_poll
 from p2pfs.protocol import wire
 from p2pfs.protocol.verbs import AnyVerb, Streaming, Verb
-
-if TYPE_CHECKING:
-    import ssl
-
-    from p2pfs.net.bulk_tls import BodyThreads
-    from p2pfs.net.tls import PeerFilter
+lazy from p2pfs.net import tls
+lazy from p2pfs.net.bulk_tls import BodyThreads
+lazy from p2pfs.net.tls import PeerFilter
 
 Buffer = bytes | memoryview
 
@@ -51,8 +47,6 @@ class Connection:
 
     def peer_id(self) -> str | None:
         """Return the node id from the peer's certificate, or None without TLS. Raises IdentityRefused."""
-        from p2pfs.net import tls  # imported late, so that control socket clients do not load ssl
-
         return tls.identify_peer(self._tls_sock).id if self._tls_sock is not None else None
 
     def call[Request, Response](
@@ -313,8 +307,6 @@ def connect(
     """
     if context is None:
         return Connection(Stream(_connect_unix(address, deadline_s), address, limits, threads=threads))
-    from p2pfs.net import tls  # imported late, so that control socket clients do not load ssl
-
     tls_sock = tls.connect(_connect_tcp(address, deadline_s), context, address, handshake_s or deadline_s, name)
     try:
         _verify_peer(tls_sock, address, expect_id, peer_filter)
@@ -328,8 +320,6 @@ def _verify_peer(tls_sock: ssl.SSLSocket, address: str, expect_id: str | None, p
     """Raise IdentityRefused if the peer is not the expected node or `peer_filter` rejects it."""
     if expect_id is None and peer_filter is None:
         return
-    from p2pfs.net import tls
-
     peer = tls.identify_peer(tls_sock)
     if expect_id is not None and peer.id != expect_id:
         raise errors.IdentityRefused(f"{address} is not the node {expect_id} but {peer.id}")

@@ -8,8 +8,6 @@ limits grow with the number of known members, and members always get slots for t
 cannot be probed would be declared dead. docs/internals/LIMITS.md lists the numbers.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import ipaddress

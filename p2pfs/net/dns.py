@@ -5,8 +5,6 @@ for both threads and greenlets, up to their own deadline. `socket.getaddrinfo` g
 lookups in a pool of ten threads, even for numeric addresses.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 import select
@@ -15,6 +13,7 @@ import threading
 import time
 import weakref
 from typing import Any, ClassVar, NamedTuple
+lazy import copy
 
 MAX_LOOKUPS = 256
 """The limit on concurrent lookups."""
@@ -118,8 +117,6 @@ class _Lookup:
         if not poll.poll(1000 * deadline_s):
             raise TimeoutError
         if isinstance(self._result, Exception):
-            import copy  # every command would pay for it
-
             raise copy.copy(self._result)  # each waiter gets its own traceback
         return self._result
 

@@ -5,8 +5,6 @@ may not read or write at once. Native threads must not share a TLS stream, becau
 body is given to a thread (`bulk_tls.py`) only without TLS, or if the caller says that it `is_alone` on the connection.
 """
 
-from __future__ import annotations
-
 import _socket
 import array
 import collections
@@ -17,15 +15,13 @@ import select
 import socket
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.net.socket_sink import SocketSink, limit_unsent
 from p2pfs.net.timeouts import AckTracker, PollPeer, SendTimer, TimeLimits, has_unacked_data, no_poll
 from p2pfs.protocol import wire
-
-if TYPE_CHECKING:
-    from p2pfs.net.bulk_tls import BodyThreads, Transport
+lazy from p2pfs.net.bulk_tls import BodyThreads, Transport
 
 __all__ = ["Stream", "TimeLimits"]
 

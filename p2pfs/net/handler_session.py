@@ -1,7 +1,5 @@
 """How a method becomes the handler of a verb, and what it sees of its connection: the caller, bodies and records."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import os

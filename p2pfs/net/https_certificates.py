@@ -7,8 +7,6 @@ An authority is limited by name constraints (RFC 5280, 4.2.1.10). One vouches fo
 host name has one of its own. A single list of names would change whenever a name is added, for every client.
 """
 
-from __future__ import annotations
-
 import datetime
 import functools
 import hmac

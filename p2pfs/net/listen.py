@@ -1,7 +1,5 @@
 """Creates listening sockets: TCP listeners, and the Unix control socket with its file mode."""
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import logging

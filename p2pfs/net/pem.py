@@ -1,18 +1,14 @@
 """Reads PEM files, and hands them to OpenSSL, which takes only paths."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
 import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+lazy import ssl
 
 from p2pfs.base import linux
-
-if TYPE_CHECKING:
-    import ssl
+lazy from p2pfs.net.tls_sockets import isolated
 
 MAX_BYTES = 16 * 1024 * 1024
 _BEGIN_LINE = re.compile(r"^-----BEGIN [^-]+-----[ \t\r]*$", re.MULTILINE)
@@ -47,10 +43,6 @@ def in_memory(data: bytes) -> Iterator[str]:
 
 def trusting(ca_file: File | None) -> ssl.SSLContext:
     """Return a client's context that trusts `ca_file`, or else the system's authorities. Raises OSError."""
-    import ssl  # the command line imports this module, and most commands need no TLS
-
-    from p2pfs.net.tls_sockets import isolated
-
     return isolated(ssl.create_default_context(cafile=checked(ca_file) if ca_file else None))
 
 

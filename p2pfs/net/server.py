@@ -4,8 +4,6 @@ The caller injects how tasks are spawned: greenlets in the daemon, threads in te
 TCP connections. Those of the control socket are shared fairly among processes, so that an operator is always admitted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

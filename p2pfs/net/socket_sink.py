@@ -1,7 +1,5 @@
 """Sends as much as a socket takes without waiting, so that a slow reader does not hold up the sender."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

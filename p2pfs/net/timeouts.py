@@ -1,7 +1,5 @@
 """Defines connection timeouts, which take the peer's progress into account as well as the elapsed time."""
 
-from __future__ import annotations
-
 import _socket
 import fcntl
 import socket

@@ -9,8 +9,6 @@ MiB, stayed within that range. AES-128 was 10% faster. TLS over memory buffers (
 and one extra copy. OpenSSL's read-ahead, which `ssl` does not expose, does not speed up fetches.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import math
@@ -28,6 +26,7 @@ from p2pfs.net.pem import checked, in_memory, load_chain
 from p2pfs.net.tls_sockets import isolated
 from p2pfs.protocol import invitation, rights
 from p2pfs.protocol.rights import Right
+lazy from p2pfs.net import certificates
 
 PEM = "-----BEGIN "
 """The prefix that distinguishes PEM text from a path."""
@@ -284,8 +283,6 @@ def identify_peer(tls_sock: ssl.SSLSocket) -> PeerIdentity:
 
     The id comes from the key that TLS verified, never from a name. Names can only reduce rights.
     """
-    from p2pfs.net import certificates  # imported late: a client with a certificate does not need `cryptography`
-
     try:
         der = tls_sock.getpeercert(binary_form=True)
         host, port = tls_sock.getpeername()[:2]

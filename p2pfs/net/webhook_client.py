@@ -1,7 +1,5 @@
 """Posts messages to one URL over a persistent connection. It follows no redirect and uses no proxy."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import io

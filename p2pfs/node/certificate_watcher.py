@@ -3,8 +3,6 @@
 certbot and cert-manager send no signal.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import ssl

@@ -1,7 +1,5 @@
 """Wires the engine together: the content-addressed peer store, on which every other subject stands."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from p2pfs.catalog.anti_entropy import AntiEntropy

@@ -3,8 +3,6 @@
 Each line on its standard input is a new configuration. It exits when that pipe closes, however the node ended.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

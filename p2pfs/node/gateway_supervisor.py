@@ -1,7 +1,5 @@
 """Supervises the HTTP gateways: the node opens the listening socket, and child processes serve the requests."""
 
-from __future__ import annotations
-
 import json
 import logging
 import select

@@ -1,7 +1,5 @@
 """The table of what each subject adds to the ledger."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from p2pfs.access.key_format import KEY_USE

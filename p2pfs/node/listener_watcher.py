@@ -1,7 +1,5 @@
 """Watches whether clients can still reach the node's own two sockets. Each gateway watches its own."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The composition root: builds a node from its configuration, and starts, drains and stops it."""
 
-from __future__ import annotations
-
 import logging
 import os
 import random

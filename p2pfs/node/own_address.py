@@ -1,7 +1,5 @@
 """Follows the address of a machine that gets a new one now and then, as a laptop does."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Wires the subjects that stand on the engine. Each feature has one paragraph here, and nothing else in `node/`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from p2pfs import green

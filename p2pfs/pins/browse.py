@@ -1,7 +1,5 @@
 """Handles BROWSE, which lists pins or the objects of a bucket as folders."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The verbs with which a client learns what it need not send or fetch (docs/internals/DELTA.md)."""
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from p2pfs.formats.delta import FileRanges

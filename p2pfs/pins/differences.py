@@ -1,7 +1,5 @@
 """Handles the verbs with which a client compares its files with stored ones. None of them keeps any state."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Handles REPIN and UNPINS. They take exact names, whereas a REF could also mean a CID, a path or an object."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

@@ -1,7 +1,5 @@
 """Finds the version of a pin that a short CID or `NAME@DATE` means."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from itertools import islice

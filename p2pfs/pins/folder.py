@@ -1,7 +1,5 @@
 """Handles FOLDER, with which a mount lists pins and objects. Unlike BROWSE, it shows no more than a reader may see."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The verbs with which the node's own gateways send files to their clients, and the console browses and edits pins."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, NamedTuple
 

@@ -8,8 +8,6 @@ that have it. A collector has synced with an always-on member. So it knows the p
 removes it. The majority collects the blocks, and the new name has lost them. So that rename has to fail.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence, Set

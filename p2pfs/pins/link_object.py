@@ -1,7 +1,5 @@
 """Handles OBJECT and its variants, which make a stored file an object without copying it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

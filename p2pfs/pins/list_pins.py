@@ -1,7 +1,5 @@
 """Handles PAGE and PINS, which list pins or distinct names, and VERSIONS, which lists the versions of a name."""
 
-from __future__ import annotations
-
 import base64
 import itertools
 import json

@@ -3,8 +3,6 @@
 The node decrypts an encrypted object for its gateway, and other clients get the object's key.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import os

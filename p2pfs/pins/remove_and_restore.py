@@ -1,7 +1,5 @@
 """Handles UNPIN, REMOVE and RESTORE, which remove names and versions and restore them while their blocks exist."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass

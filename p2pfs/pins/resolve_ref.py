@@ -1,7 +1,5 @@
 """Resolves a user's reference (REF) to a CID. A REF is a CID, a pin name, an object in a bucket, or a version."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import time

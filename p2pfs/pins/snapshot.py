@@ -1,7 +1,5 @@
 """Handles SNAPSHOT, which pins a bucket without copying content."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Handles RESOLVE, STAT, LIST and NOTES, which describe stored content."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

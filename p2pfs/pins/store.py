@@ -1,7 +1,5 @@
 """Handles STORE and IMPORT, which read streamed content, report progress, and respond with a receipt."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The verbs that store, read, list and remove what a REF means (docs/internals/PROTOCOL.md section 5)."""
 
-from __future__ import annotations
-
 import math
 from typing import Annotated, NamedTuple
 

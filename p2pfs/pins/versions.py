@@ -1,7 +1,5 @@
 """Makes, prunes, describes and finds the versions of pins, for the verbs of this package."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

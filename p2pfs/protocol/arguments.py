@@ -1,7 +1,5 @@
 """Encoders and decoders for the argument types of a protocol line."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Annotated, Any, NamedTuple

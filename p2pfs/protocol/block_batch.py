@@ -3,8 +3,6 @@
     blocks = *( CID SP length LF bytes )
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from p2pfs import errors

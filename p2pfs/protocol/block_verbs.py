@@ -11,8 +11,6 @@ They stand below `cluster/`, which sends them. `content/block_server.py` serves 
     tokens    = CID SP token *( LF CID SP token )
 """
 
-from __future__ import annotations
-
 import re
 import struct
 from collections.abc import Iterable, Sequence

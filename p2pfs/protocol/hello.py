@@ -1,7 +1,5 @@
 """Declares HELLO, with which clients and members begin every connection."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, NamedTuple
 

@@ -4,8 +4,6 @@ The invitation's certificate authority is derived from the whole token (`net/cer
 an authority that no node knows. The checksum catches typing errors before a connection is made.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

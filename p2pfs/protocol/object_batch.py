@@ -3,8 +3,6 @@
     parcels = JSON list of [value, length, or null without bytes] LF all the bytes
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from typing import Any

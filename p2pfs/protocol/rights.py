@@ -1,8 +1,6 @@
 """Authorization: the rights that verbs require, and those granted by a role, a certificate or the kind of connection.
 """
 
-from __future__ import annotations
-
 import enum
 import functools
 import operator

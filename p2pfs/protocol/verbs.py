@@ -4,8 +4,6 @@ Each subject declares its verbs in a pure module, which both ends import. docs/i
 a test compares it with `VERBS`. The encoding is in `protocol/wire.py`.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Any, NamedTuple
 

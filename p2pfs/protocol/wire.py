@@ -9,8 +9,6 @@ docs/internals/PROTOCOL.md is normative.
               ERR TOKEN text CRLF             (last line: failure, with a token from `p2pfs.errors`)
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Callable

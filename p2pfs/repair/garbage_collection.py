@@ -4,8 +4,6 @@ A block is deleted if it was not written or renewed for `gc_grace`, no running w
 did not reach it, and it is still not live after a catalog sync with the members (docs/internals/REMOVAL.md).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

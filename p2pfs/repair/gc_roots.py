@@ -3,8 +3,6 @@
 Ledger rows with content are presented as pins, so that the same audit, repair and garbage collection serve both.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller

@@ -6,8 +6,6 @@ writes that have ended. If the oldest began at 10:00, a copy that was last renew
 live set says (docs/internals/REMOVAL.md).
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -4,8 +4,6 @@ The numbers in parentheses are the invariants of docs/internals/REMOVAL.md. In t
 x, y and p are the two leaves and the parity block of a 2+1 stripe.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping, Sequence, Set
 from typing import NamedTuple

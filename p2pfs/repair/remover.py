@@ -6,8 +6,6 @@ That rule judges a snapshot. This module takes the steps in the order that keeps
 The numbers in parentheses are the invariants of docs/internals/REMOVAL.md.
 """
 
-from __future__ import annotations
-
 import collections
 import logging
 import operator

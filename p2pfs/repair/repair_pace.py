@@ -1,7 +1,5 @@
 """Limits the speed of all repair on a node: to `[repair] rate` while any member serves clients, else to `idle_rate`."""
 
-from __future__ import annotations
-
 import collections
 import math
 import time

@@ -1,7 +1,5 @@
 """Fetches the blocks that this node should hold but does not: for repair, rebalancing, and corrupt replicas."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """The queue of blocks that this node is missing. The audit fills it shard by shard, and `resync.py` drains it."""
 
-from __future__ import annotations
-
 import collections
 import math
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """The sweep phase: deletes the garbage that a walk found, once the live set is known to be complete and current."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from p2pfs import errors

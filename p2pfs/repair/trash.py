@@ -4,8 +4,6 @@ It reaches back for `gc_grace`, but not beyond what this node has collected. So 
 set back does not make the node look for blocks that it has deleted itself.
 """
 
-from __future__ import annotations
-
 import logging
 
 from p2pfs import errors

@@ -1,7 +1,5 @@
 """What members ask each other for the sake of repair, and what the audit and the scrub report."""
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from p2pfs.formats.json_records import between

@@ -3,8 +3,6 @@
 A row's own coding is never kept, because its stripe map may be from another cluster or already collected.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Handles CONFLICTS, which lists, restores or discards what only a discarded history of the ledger had."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ Versions keep their ids, and so their order. No clock is read: a version with a 
 after that date.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import Any, NamedTuple, Protocol

@@ -4,8 +4,6 @@ A version before 0.5 writes such a row when it copies a bound object or complete
 same, so readers refuse the object, and only an administrator gives it a new MAC.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

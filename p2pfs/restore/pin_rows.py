@@ -1,7 +1,5 @@
 """Pins in the form of ledger rows, as backups and mirrors keep them."""
 
-from __future__ import annotations
-
 import xxhash
 
 from p2pfs import errors

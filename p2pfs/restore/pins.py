@@ -1,7 +1,5 @@
 """Adds the pins of a backup or a mirror to the catalog."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

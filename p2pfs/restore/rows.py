@@ -1,7 +1,5 @@
 """Writes backup rows or conflicts to the ledger once their content is durable, as `backup.ledger_merge` plans."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The verbs that bring rows back: from a backup, from a discarded history, or with a new MAC."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Checks names, sizes, locks and bucket settings for S3 and the HTTP API alike. All checks raise S3Error."""
 
-from __future__ import annotations
-
 from p2pfs.buckets import transactions
 from p2pfs.buckets.names import is_bucket_name
 from p2pfs.buckets.object_lock import Lock

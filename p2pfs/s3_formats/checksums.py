@@ -5,8 +5,6 @@ itself. Only CRCs support it, since the CRC of a concatenation follows from both
 piece.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple

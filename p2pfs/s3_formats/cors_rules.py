@@ -1,7 +1,5 @@
 """Reads and writes the CORS rules of a bucket, as XML and as JSON."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping, Sequence
 from typing import Any, TypedDict

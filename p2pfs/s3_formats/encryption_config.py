@@ -1,7 +1,5 @@
 """Names the headers of SSE-S3 and SSE-KMS, and parses and writes a bucket's default encryption."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -4,8 +4,6 @@ Clients branch on the code (`NoSuchKey`, `SlowDown`) and the status (they retry 
 codes follow Amazon's "Error responses", so that programs written for S3 recognize them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Names the headers that an object keeps, and checks their text: a query or form can carry what a header cannot."""
 
-from __future__ import annotations
-
 import base64
 import re
 

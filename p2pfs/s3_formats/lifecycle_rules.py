@@ -1,7 +1,5 @@
 """Converts lifecycle rules between the API's JSON and their stored form, which S3's parser validates."""
 
-from __future__ import annotations
-
 import os
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Parses, validates and formats lifecycle rules in S3's XML."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, datetime
 from typing import Any

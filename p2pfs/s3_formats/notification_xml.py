@@ -1,7 +1,5 @@
 """Parses and writes the XML of a bucket's notification rules."""
 
-from __future__ import annotations
-
 import itertools
 import secrets
 from typing import Any

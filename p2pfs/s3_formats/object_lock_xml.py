@@ -1,7 +1,5 @@
 """Parses and formats Object Lock settings in S3 headers and XML documents."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any

@@ -1,7 +1,5 @@
 """Says what a new setting of a bucket gives up or exposes, for the console and `apply` to show beforehand."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Sequence
 from typing import Any

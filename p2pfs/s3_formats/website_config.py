@@ -3,8 +3,6 @@
 A configuration is stored as nested dicts with the names of its XML elements. `RoutingRules` is a list.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Serializes the XML of S3 responses, and parses the XML of request bodies and the JSON that stands for it."""
 
-from __future__ import annotations
-
 import functools
 import json
 import re

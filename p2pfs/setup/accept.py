@@ -1,7 +1,5 @@
 """Implements `p2pfs-node accept`, which confirms a running node's restored state, or its date after a long downtime."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import textwrap

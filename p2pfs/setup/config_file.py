@@ -1,7 +1,5 @@
 """Changes one option in a configuration file, and leaves its comments, other options and owner as they are."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

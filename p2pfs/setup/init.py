@@ -1,7 +1,5 @@
 """Implements `p2pfs-node init`, which creates the first node of a cluster."""
 
-from __future__ import annotations
-
 import shlex
 
 from p2pfs.access.invitations import DEFAULT_TTL_S, Invitations

@@ -1,7 +1,5 @@
 """Implements `p2pfs-node join`: an invited machine (a guest) obtains the cluster's secret, and sets up a member."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import os

@@ -1,7 +1,5 @@
 """The addresses at which a new or restored node listens, and the ports that it offers to open for clients."""
 
-from __future__ import annotations
-
 import os
 
 from p2pfs import errors

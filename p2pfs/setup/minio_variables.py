@@ -3,8 +3,6 @@
 The node does not start while one of those asks for a protection that it would not give.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hmac

@@ -1,7 +1,5 @@
 """Checks the directories that `setup` and `disk add` are given: each must be on a writable disk of its own."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -3,8 +3,6 @@
 The configuration is written last, so an interrupted setup leaves no node and can be run again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import os

@@ -3,8 +3,6 @@
 Each step can be repeated, so the same command finishes a run that was interrupted.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -3,8 +3,6 @@
 A run is *guided* if it may ask questions and start the service. A script that names --data or -c expects neither.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

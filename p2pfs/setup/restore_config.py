@@ -1,7 +1,5 @@
 """The part of `restore` that writes a node's configuration, secret and keys, from a kit and from its disks."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

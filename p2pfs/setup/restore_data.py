@@ -1,7 +1,5 @@
 """The part of `restore` that gives a data directory the metadata on the disks, whatever the directory holds now."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import shlex

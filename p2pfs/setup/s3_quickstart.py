@@ -1,7 +1,5 @@
 """Implements `p2pfs-node s3`, which turns an empty directory into an S3 server with an access key and buckets."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os
@@ -29,6 +27,7 @@ from p2pfs.ledger.rows import ABSENT
 from p2pfs.net.client_connection import Connection, connect
 from p2pfs.setup import minio_variables
 from p2pfs.setup.node_files import AUTHENTICATION_OPTIONS, NodeFiles, path_exists
+lazy from p2pfs.client.client import Client
 
 log = logging.getLogger(__name__)
 
@@ -200,8 +199,6 @@ def provision(config: Config, settings: S3Settings) -> S3Credentials:
 
 
 def _apply(config: Config, path: str) -> None:
-    from p2pfs.client.client import Client
-
     def show(it: Applied) -> None:
         log.info("%s: the %s %s is %s", path, it.kind, it.name, it.outcome)
         for warning in it.warnings:

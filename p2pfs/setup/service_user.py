@@ -1,7 +1,5 @@
 """Defines the user and directories of the system service, and switches to that user during setup."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

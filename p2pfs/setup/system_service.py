@@ -3,8 +3,6 @@
 `install` adds the service, man pages, completions and commands to the system. Systemd is optional.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib.metadata
 import os

@@ -1,7 +1,5 @@
 """Deletes the share links to a name that is gone, in the Raft entry that gives the name to something new."""
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Iterable, Iterator
 

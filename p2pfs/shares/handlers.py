@@ -1,7 +1,5 @@
 """Handles the verbs that make, list, revoke and open share links (docs/internals/TRUST.md#share-links)."""
 
-from __future__ import annotations
-
 import hmac
 import itertools
 import logging

@@ -4,8 +4,6 @@ The secret is the row's id and an HMAC of the whole row. So a link needs its row
 ledger alone does not reveal a link.
 """
 
-from __future__ import annotations
-
 import hmac
 import json
 import re

@@ -5,8 +5,6 @@ A batch asks for many files or listings at once, or for what a changed file need
 The digests detect damage. They cannot expose a server that lies, because a link does not commit to its content.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 from typing import Annotated, NamedTuple

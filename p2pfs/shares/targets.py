@@ -4,8 +4,6 @@ A target records which pin or bucket the REF meant. It is never resolved as a RE
 later could give that REF another meaning.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

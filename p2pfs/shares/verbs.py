@@ -1,7 +1,5 @@
 """The verbs that make, list, revoke and open share links (docs/internals/TRUST.md#share-links)."""
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from p2pfs.formats.ipld.cid import CID

@@ -1,7 +1,5 @@
 """Writes a stored file into a local one, in runs. It keeps what is already there, and leaves holes for zeros."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Iterator

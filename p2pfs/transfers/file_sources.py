@@ -1,7 +1,5 @@
 """Cuts a client's file or stream into the leaves of a `FileIngest`. The file may change, and the stream may pause."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable

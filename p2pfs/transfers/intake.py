@@ -1,7 +1,5 @@
 """Reads what a client uploads, and holds nothing scarce while it waits for that client."""
 
-from __future__ import annotations
-
 import _socket
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Reads the content of one file in an upload: bytes as they are, deflated, or copied from stored files."""
 
-from __future__ import annotations
-
 import time
 import zlib
 from collections.abc import Iterator

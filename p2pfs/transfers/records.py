@@ -1,7 +1,5 @@
 """Reads what a client uploads: the records of files, directories and symlinks. It hears of the progress meanwhile."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import math

@@ -8,8 +8,6 @@ is renewed and given the upload's redundancy before the commit.
 upload keeps the block, or it finds the block missing. That raises Stale, and the client sends the bytes.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field

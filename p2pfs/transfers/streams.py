@@ -1,7 +1,5 @@
 """Moves content and rows between the node and a client, at the client's pace."""
 
-from __future__ import annotations
-
 import socket
 import time
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Tracks the running stores and reads, and handles TRANSFERS, which lists them."""
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The verb that lists what clients are storing and reading, and what several verbs say about a transfer."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.protocol.rights import Right

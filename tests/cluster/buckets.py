@@ -1,7 +1,5 @@
 """Helpers that run real nodes with an S3 gateway and access them with boto3."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

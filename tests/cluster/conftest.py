@@ -1,7 +1,5 @@
 """Fixtures that run real `bin/p2pfs-node` processes, with TLS on loopback and data in a temporary directory."""
 
-from __future__ import annotations
-
 import random
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """An in-memory block store, for tests and for clusters that run in one process."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator, Sequence
 from types import SimpleNamespace

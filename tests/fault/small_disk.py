@@ -1,7 +1,5 @@
 """Runs Python code on a small private disk in a mount namespace: a tmpfs, or an ext4 that can be made to fail."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Tests that every kind of damage to a small block file is detected, quarantined, and healed by a put."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

@@ -1,7 +1,5 @@
 """Tests direct I/O: large blocks bypass the page cache until they are reread, and every fallback keeps them intact."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

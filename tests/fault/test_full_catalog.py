@@ -1,7 +1,5 @@
 """Tests that pins can be removed on a completely full disk, however little space was free at startup."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

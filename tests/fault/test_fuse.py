@@ -1,7 +1,5 @@
 """Tests durability on mergerfs, which ignores syncfs and directory fsyncs, by tracing its calls to the real disk."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tests reflinks: on a file system that supports them, neither `store` nor `get` duplicates a file's data."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -3,8 +3,6 @@
 Reservation is covered by tests/unit/catalog/test_catalog.py and tests/fault/test_full_catalog.py.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.catalog import schema

@@ -1,7 +1,5 @@
 """Tests `Batcher`, which groups concurrent requests into batches."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Both transports for large bodies, on real TLS connections. `test_sanitizers.py` runs this file again."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import functools

@@ -1,7 +1,5 @@
 """Tests the dashboard's event feed: listeners share one polling loop, which stops when the last one leaves."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import pytest

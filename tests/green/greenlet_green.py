@@ -1,7 +1,5 @@
 """Tests the gevent wrapper: greenlet groups, shutdown, exceptions, native thread pools and races."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 import threading

@@ -1,7 +1,5 @@
 """Tests that concurrent membership changes are written to the members file one at a time."""
 
-from __future__ import annotations
-
 import threading
 import time
 from pathlib import Path

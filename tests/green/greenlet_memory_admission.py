@@ -1,7 +1,5 @@
 """Large requests wait for their turn, and get Busy if it does not come."""
 
-from __future__ import annotations
-
 import gevent
 import pytest
 

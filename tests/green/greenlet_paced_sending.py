@@ -1,7 +1,5 @@
 """Sends to fast, slow, stalled and closed peers."""
 
-from __future__ import annotations
-
 import random
 import socket
 from contextlib import closing, suppress

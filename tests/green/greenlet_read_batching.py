@@ -1,7 +1,5 @@
 """Tests when the S3 gateway falls back from a batch of leaves to a request for one file."""
 
-from __future__ import annotations
-
 import socket
 from types import SimpleNamespace
 from typing import Any

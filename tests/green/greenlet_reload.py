@@ -1,7 +1,5 @@
 """Tests reloading the configuration of a running node, whose disk I/O must stay off the event loop."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

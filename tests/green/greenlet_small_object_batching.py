@@ -1,7 +1,5 @@
 """Tests which uploads the gateway holds in memory for a batch."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """The spool keeps the order of every backlog, stays within its limits, and shows no plaintext to the disk."""
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """Tests that `TtlCache` coalesces concurrent lookups of the same key."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

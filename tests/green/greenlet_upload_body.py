@@ -1,7 +1,5 @@
 """Tests how the gateway reads an upload from a real connection: in few jobs, and holding nothing while it waits."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import socket

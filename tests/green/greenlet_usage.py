@@ -1,7 +1,5 @@
 """Tests what a node records for the console's first page: its space and its users' requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

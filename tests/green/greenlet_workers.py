@@ -1,7 +1,5 @@
 """Tests the interface of workers, and the node's list of them."""
 
-from __future__ import annotations
-
 import functools
 import socket
 from collections.abc import Callable, Iterator

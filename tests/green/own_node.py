@@ -1,7 +1,5 @@
 """A real node in the process of the test."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 

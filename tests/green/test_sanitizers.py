@@ -1,7 +1,5 @@
 """Runs the tests of the C extensions against builds with AddressSanitizer and UndefinedBehaviorSanitizer."""
 
-from __future__ import annotations
-
 import os
 import platform
 import shutil

@@ -1,7 +1,5 @@
 """A client's upload for tests."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """A test node made of real components, with an in-memory block store and scripted peers."""
 
-from __future__ import annotations
-
 import random
 import ssl
 import time

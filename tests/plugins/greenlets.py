@@ -1,7 +1,5 @@
 """`pytest --greenlets` runs the tests that need a process that gevent has monkey-patched, as in `bin/p2pfs-node`."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """`pytest --resume=FILE` appends each test's outcome to FILE, and leaves out the tests that have passed there."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """`pytest --sample=SEED/N` runs one in N of the selected tests. Any N consecutive seeds run each of them once."""
 
-from __future__ import annotations
-
 import zlib
 
 import pytest

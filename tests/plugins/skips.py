@@ -1,7 +1,5 @@
 """`pytest --strict-skips` turns every skip that is not listed here into a failure. CI and `make check` use it."""
 
-from __future__ import annotations
-
 from collections.abc import Generator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """A cluster with buckets whose nodes run a release or this tree. It uses only requests supported since e02f8ee."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -3,8 +3,6 @@
 `tap.py` imports this module with a release's package, and `test_raft_messages.py` with that of this tree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

@@ -9,8 +9,6 @@ log for small blocks. Locks, policies and HTTP routes are recorded from e02f8ee 
 messages between nodes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

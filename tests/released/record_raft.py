@@ -5,8 +5,6 @@
 The tap imports modules by their current names, so record a release before those modules are moved or renamed.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 import tempfile

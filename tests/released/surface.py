@@ -7,9 +7,6 @@
 not a breaking change: edit its line by hand.
 """
 
-from __future__ import annotations
-
-import ast
 import functools
 import inspect
 import re
@@ -85,7 +82,7 @@ def results() -> Iterator[str]:
     yield f"result top : {' '.join(fields(top_state.Snapshot))}"
     for name, method in inspect.getmembers(client.Client, inspect.isfunction):
         if not name.startswith("_"):
-            for role, kind in typing.get_type_hints(method, annotation_scope(method.__module__)).items():
+            for role, kind in typing.get_type_hints(method).items():
                 if found := dict.fromkeys(fields(kind)):
                     yield f"result Client.{name} {role} : {' '.join(found)}"
 
@@ -101,15 +98,6 @@ def fields(kind: Any) -> Iterator[str]:
 
 
 @functools.cache
-def annotation_scope(name: str) -> dict[str, Any]:
-    """Return the globals of a module, with what it imports only for type checking."""
-    scope = dict(vars(module := sys.modules[name]))
-    for it in ast.parse(inspect.getsource(module)).body:
-        if isinstance(it, ast.If) and ast.unparse(it.test) == "TYPE_CHECKING":
-            exec(compile(ast.Module(it.body, []), name, "exec"), scope)
-    return scope
-
-
 def arguments(name: str, function: Callable[..., object]) -> Iterator[str]:
     """Yield a line for the required and positional parameters, and one for the optional keyword-only parameters."""
     positional: list[str] = []

@@ -3,8 +3,6 @@
 It implements the wire protocol itself, so that recorded requests are always replayed with the same bytes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import http.client

@@ -1,7 +1,5 @@
 """Uploads that an older version began stay unbound. Such a version reads bound objects, but loses their MAC."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

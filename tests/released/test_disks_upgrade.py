@@ -1,7 +1,5 @@
 """Disks are added to, and upgraded in, the directories of old versions. Those then refuse what they would damage."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

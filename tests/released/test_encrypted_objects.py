@@ -1,7 +1,5 @@
 """Objects with SSE-C from version 0.1 stay readable, and its client never gives ciphertext for SSE-S3."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

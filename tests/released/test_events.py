@@ -1,7 +1,5 @@
 """Notification rules that an older version has stored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Exports from a node of 0.9.0, which sends no pins."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

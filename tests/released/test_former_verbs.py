@@ -1,7 +1,5 @@
 """Blocks move between nodes of 0.9.0 and of this tree in both directions, each pair with the verbs that it shares."""
 
-from __future__ import annotations
-
 import random
 import re
 from contextlib import closing

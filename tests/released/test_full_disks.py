@@ -1,7 +1,5 @@
 """23ca276 neither announces full disks nor knows those of others. Upgraded nodes spread its stripes again."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

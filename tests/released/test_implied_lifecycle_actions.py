@@ -1,7 +1,5 @@
 """Neither an upgrade nor an import makes a stored lifecycle rule delete more, and an older leader deletes no more."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

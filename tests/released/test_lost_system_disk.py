@@ -1,7 +1,5 @@
 """A kit that 0.9.0 made before any master key recovers all of them, once the node has been upgraded."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The copies of the metadata that 23ca276 wrote, with no record of starts or options, are protected and restored."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

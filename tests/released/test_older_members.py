@@ -1,7 +1,5 @@
 """A member that is older than release 0.9.0 is kept out, whichever side connects, and both operators learn why."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

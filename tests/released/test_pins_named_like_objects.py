@@ -1,7 +1,5 @@
 """Before buckets existed, a pin could be named `s3://BUCKET/KEY`. Such names still work if there is no such bucket."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

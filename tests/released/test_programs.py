@@ -3,8 +3,6 @@
 The same session runs with the release's node and commands, with those of this tree, and with one of each.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

@@ -3,8 +3,6 @@
 `record_raft` makes the recordings.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 `record` makes the recordings, one for each commit that has a file here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """Buckets stay readable and writable throughout a rolling upgrade of real nodes from 0.9.0 to this tree."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import itertools

@@ -1,7 +1,5 @@
 """Sessions that an older version has issued."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from urllib.parse import urlencode
 

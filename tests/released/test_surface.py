@@ -1,7 +1,5 @@
 """The released interface is stable: names, arguments, defaults, flags, exit codes, fields, options, metrics."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.admin.status_verbs import ListedProblem

@@ -1,7 +1,5 @@
 """`gc --empty-trash` and the error Unavailable, while the other member and some clients run 0.9.0."""
 
-from __future__ import annotations
-
 import random
 import subprocess
 import sys

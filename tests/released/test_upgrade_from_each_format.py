@@ -1,7 +1,5 @@
 """Three nodes that use a released format are stopped, upgraded and started, and all content is readable."""
 
-from __future__ import annotations
-
 import io
 import random
 from pathlib import Path

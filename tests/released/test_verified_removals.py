@@ -1,7 +1,5 @@
 """A failing disk and a drain, while the other member runs 0.9.0."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The notes of versions beside 0.9.0: in one cluster, in a mirror, and after a downgrade."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

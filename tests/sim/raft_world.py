@@ -4,8 +4,6 @@ Time is virtual, and each node's clock has its own rate. Disks lose unsynced wri
 and delays messages.
 """
 
-from __future__ import annotations
-
 import heapq
 import json
 import random

@@ -4,8 +4,6 @@ The driver does with events on a heap what `p2pfs/cluster/gossip.py` does with g
 a paused node are held and all run when it resumes, as with SIGSTOP and SIGCONT.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """Writers of one row in several processes, on a virtual clock: all commit, at a cost that does not grow with them."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import random

@@ -1,7 +1,5 @@
 """SWIM in a simulated cluster: detection in time, no false deaths, refutation, healing, joining."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.cluster.swim.table import SwimTiming

@@ -1,7 +1,5 @@
 """Raft under random crashes, pauses and network faults: client histories are linearizable and all tables converge."""
 
-from __future__ import annotations
-
 import json
 import random
 from dataclasses import dataclass

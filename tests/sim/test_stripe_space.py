@@ -3,8 +3,6 @@
 The chunker, the grouping, the reuse of stripes and the placement are the real ones. `pytest -s` prints the counts.
 """
 
-from __future__ import annotations
-
 import collections
 import random
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Tests the option table: values, precedence, error messages, and that the files generated from it are up to date."""
 
-from __future__ import annotations
-
 import configparser
 import dataclasses
 import os

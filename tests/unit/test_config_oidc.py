@@ -1,7 +1,5 @@
 """The section `[oidc]`, in files and environment variables."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """The option `[s3] webhooks`, and its tokens."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Checks the image, the compose files and the chart without their tools. `make check` runs them."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

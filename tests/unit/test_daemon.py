@@ -1,7 +1,5 @@
 """Tests the `p2pfs-node` command line, and signal handling with a stub node."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """The check of S3 histories rejects the faults that it is meant to find."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Checks conf/p2pfs-node.service, partly with systemd-analyze."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

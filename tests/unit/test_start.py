@@ -1,7 +1,5 @@
 """Tests that both commands find a Python with their dependencies, or report what is missing."""
 
-from __future__ import annotations
-
 import configparser
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests parsing and formatting of sizes and durations, and that exact formats round-trip."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

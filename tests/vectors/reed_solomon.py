@@ -3,8 +3,6 @@
     python tests/vectors/reed_solomon.py > tests/vectors/reed_solomon.json
 """
 
-from __future__ import annotations
-
 import ctypes
 import hashlib
 import json

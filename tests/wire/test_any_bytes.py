@@ -1,7 +1,5 @@
 """Tests that for any input, a server sends well-formed responses in order, and stays in sync or disconnects."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest

@@ -4,8 +4,6 @@ A case is a file NAME.txt with what a client sends, and a file NAME.expect. For 
 verb, arguments and body per request; for an invalid one, the error token. A bug report becomes two such files.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests error handling on the client side of a connection, and a server that cannot accept connections."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import errno

@@ -1,7 +1,5 @@
 """Tests that connection and rate limits reject excessive clients while all others are still served."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket
@@ -134,7 +132,7 @@ def test_rate_limited_client_retries(
         context.options |= option
         return context
 
-    monkeypatch.setattr(tls, "client_context_from_dir", with_option)
+    monkeypatch.setattr(pool_module, "client_context_from_dir", with_option)
     monkeypatch.setattr(connection_limits, "HANDSHAKE_BURST", 2)
     before, client = refused("rate"), issue_tls_files(tmp_path / "client", role="read")
     folder = str(Path(client.key).parent)

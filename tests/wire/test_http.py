@@ -1,7 +1,5 @@
 """Tests the gateway's HTTP server: request validation, response framing, and the cost of slow clients."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import http.client

@@ -1,7 +1,5 @@
 """Tests over real sockets and TLS what an invitation allows a guest to do."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import datetime

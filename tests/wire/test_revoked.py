@@ -1,7 +1,5 @@
 """Tests that a revoked peer is cut off immediately and is given the reason."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

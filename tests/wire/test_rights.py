@@ -1,7 +1,5 @@
 """Tests each verb with each role over real TLS. An error names the missing right and keeps the connection in sync."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests a server over real sockets and TLS: authentication, rejections, and the errors that each side sees."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """The transcript of docs/internals/PROTOCOL.md, played against a real node."""
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests that a peer that is no longer trusted gets the response to its current request, and no more."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 import types

@@ -1,7 +1,5 @@
 """The verbs, by the right that they need."""
 
-from __future__ import annotations
-
 READING = (
     "HELLO READ READS LIST PINS PAGE VERSIONS TRANSFERS STAT RESOLVE BLOCK EXPLAIN EXPORT PEERS STATUS METRICS SHARDS "
     "NOTES PREVIOUS MISSING CHUNKS RANGES "

@@ -1,7 +1,5 @@
 """Sends each version with every program, and prints the bytes on the wire, the time and the CPU time of both ends."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

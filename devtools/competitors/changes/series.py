@@ -1,7 +1,5 @@
 """Series of versions. Each changes a directory in place, and yields the title of every state."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The programs that are compared. Each has a server in one network namespace, and its client in another."""
 
-from __future__ import annotations
-
 import contextlib
 import subprocess
 import sys

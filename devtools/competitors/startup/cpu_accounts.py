@@ -1,7 +1,5 @@
 """Counts the CPU time of a process by greenlet and by thread job, and writes it to a file on SIGRTMIN."""
 
-from __future__ import annotations
-
 import collections
 import json
 import os

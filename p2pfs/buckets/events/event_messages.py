@@ -3,8 +3,6 @@
 The message has the structure of Amazon's S3 events, plus MinIO's `EventName`, `Key`, `contentType` and `userMetadata`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ A webhook's events are rows of the kind `event`, with its name as their bucket a
 Slots are reused so that the tombstones of delivered events are bounded. Its row of the kind `outbox` has the next slot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,7 +1,5 @@
 """A bucket's notification rules: which events go to which webhook, and under which name."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

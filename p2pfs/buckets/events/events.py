@@ -4,8 +4,6 @@ A version is identified by its `id`. One that appears is created, and one that d
 moves between the kinds `object` and `version`, or is rewritten, as for parity or a new master key, is neither.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterator
 from typing import NamedTuple
 

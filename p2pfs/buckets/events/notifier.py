@@ -4,8 +4,6 @@ Only the leader delivers, with a greenlet for each webhook. It deletes events af
 repeats at most a page.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging
@@ -13,7 +11,6 @@ import time
 from array import array
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from p2pfs import errors, green, metrics
 from p2pfs.buckets.events import event_outbox
@@ -30,6 +27,8 @@ from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import Outcome, Row, Txn
 from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.worker import Worker
+lazy from p2pfs.net import webhook_client
+lazy from p2pfs.net.webhook_client import NotAccepted, WebhookClient
 
 log = logging.getLogger(__name__)
 
@@ -316,9 +315,6 @@ class DeliverySchedule:
 # --- sending -------------------------------------------------------------------------------------------
 # Sends pages of events to one webhook, over several connections but in order for each key.
 
-if TYPE_CHECKING:
-    from p2pfs.net.webhook_client import WebhookClient
-
 CONNECTIONS = 4
 PAGE_S = 1.0
 """No request starts later than this into a page, so that a slow webhook's progress is recorded too."""
@@ -354,8 +350,6 @@ class WebhookSender:
         self._timeout_s = config.s3.webhook_timeout
         self._clients: list[WebhookClient] = []
         if not self.is_discarding:
-            from p2pfs.net import webhook_client  # most nodes never need an HTTP client
-
             context = webhook_client.tls_context(webhook.ca_file) if webhook.url.lower().startswith("https:") else None
             self._clients = [
                 webhook_client.WebhookClient(webhook.url, config.token_of(webhook), context, self._timeout_s)
@@ -367,8 +361,6 @@ class WebhookSender:
         """Send the events whose keys are not `held`, while `may_send` allows it. Adds the keys that fail to `held`."""
         if self.is_discarding:
             return Sent(list(page) if may_send() else [])
-        from p2pfs.net.webhook_client import NotAccepted
-
         queues: dict[WebhookClient, list[Pending]] = {}
         for it in page:
             queues.setdefault(self._clients[it.key % CONNECTIONS], []).append(it)

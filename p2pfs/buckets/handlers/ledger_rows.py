@@ -1,7 +1,5 @@
 """Handles ROWS and CHANGE, with which gateways read and write bucket metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

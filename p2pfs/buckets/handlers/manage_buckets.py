@@ -1,7 +1,5 @@
 """Handles CREATEBUCKET and DELETEBUCKET, which follow the rules of S3, and the settings PARITY and ENCRYPTS."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from functools import partial

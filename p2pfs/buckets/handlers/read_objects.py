@@ -1,7 +1,5 @@
 """Handles READOBJECTS and SENDLEAVES, which batch the S3 gateway's reads to share round trips, and LISTOBJECTS."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

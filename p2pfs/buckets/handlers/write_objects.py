@@ -4,8 +4,6 @@ The commit comes over the same connection as the content. So when a gateway give
 row can arrive for blocks that the node has stopped protecting.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

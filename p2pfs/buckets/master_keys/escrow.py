@@ -4,8 +4,6 @@ The ledger keeps the result, a version's *escrow*. It goes wherever the rows of 
 into exports and to mirrors. So a kit also recovers the keys that were made after it.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib
@@ -13,6 +11,8 @@ import hmac
 import itertools
 import re
 from collections.abc import Iterable
+
+lazy from cryptography.hazmat.primitives import keywrap
 
 from p2pfs.buckets.master_keys.wrapping import fingerprint_of
 
@@ -30,8 +30,6 @@ def recovery_key(secret: bytes) -> bytes:
 
 def wraps(material: bytes, recovery_keys: Iterable[bytes]) -> Escrow:
     """Wrap a master key under each of these. The same keys always give the same result."""
-    from cryptography.hazmat.primitives import keywrap  # imported late: most commands do not need `cryptography`
-
     return tuple(base64.b64encode(keywrap.aes_key_wrap(it, material)).decode() for it in recovery_keys)
 
 
@@ -42,8 +40,6 @@ def merged(old: Escrow, new: Escrow) -> Escrow:
 
 def unwrap(escrow: Escrow, fingerprint: str, recovery_keys: Iterable[bytes]) -> bytes | None:
     """Return the master key with this fingerprint, or None if none of the recovery keys fits."""
-    from cryptography.hazmat.primitives import keywrap
-
     for key, wrap in itertools.product(recovery_keys, escrow):
         with contextlib.suppress(keywrap.InvalidUnwrap, ValueError):
             if fingerprint_of(material := keywrap.aes_key_unwrap(key, base64.b64decode(wrap))) == fingerprint:

@@ -1,7 +1,5 @@
 """Handles KMS, by which administrators and gateways manage and use master keys, and KEYRING, between members."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping
 from dataclasses import dataclass

@@ -6,8 +6,6 @@
 Each line is verified by its fingerprint, so damage costs only the keys that it touches.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 from dataclasses import dataclass, field

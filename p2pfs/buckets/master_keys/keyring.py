@@ -4,8 +4,6 @@ A key is verified by its fingerprint wherever it comes from. Keys stay in memory
 runs is written again.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Iterable
 from pathlib import Path

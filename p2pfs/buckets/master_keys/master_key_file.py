@@ -4,8 +4,6 @@ A write first reads both copies, so it drops no key that it was not told to eras
 replaced, and a damaged one is first kept under another name.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import glob

@@ -1,7 +1,5 @@
 """Reports on master keys: faults for `status`, warnings for `s3 kms ls` and `doctor`, and whether a node may go."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping, Sequence
 

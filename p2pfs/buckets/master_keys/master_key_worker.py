@@ -4,8 +4,6 @@ On the leader, it also rewraps rows after a rotation and erases removed versions
 another leader continues: it starts again and skips the rows that are done.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

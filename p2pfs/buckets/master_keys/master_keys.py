@@ -5,8 +5,6 @@ Unwrapping needs only a fingerprint, so it also works with a ledger that has los
 The registration has the key in escrow, so the ledger never has an object without a way to its key.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

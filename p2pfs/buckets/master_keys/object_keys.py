@@ -1,7 +1,5 @@
 """Encrypts objects that are written without the S3 gateway, and unwraps the keys of encrypted objects."""
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

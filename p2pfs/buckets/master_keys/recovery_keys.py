@@ -1,7 +1,5 @@
 """Finds the secrets under which this node puts master keys in escrow, and remembers what its last kit has."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -7,8 +7,6 @@ A `master-foreign` row is another cluster's `master` row, which came with a mirr
 version is registered here.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

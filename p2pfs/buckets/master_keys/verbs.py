@@ -1,7 +1,5 @@
 """The verbs on master keys. A field `keys` has the text of `key_text.py`."""
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, NamedTuple
 

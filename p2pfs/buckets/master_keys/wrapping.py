@@ -3,13 +3,13 @@
 The result is two fields of the object's encryption metadata: `master`, the version's fingerprint, and `wrapped`.
 """
 
-from __future__ import annotations
-
 import base64
 import hmac
 import re
 from collections.abc import Mapping
 from typing import Any
+
+lazy from cryptography.hazmat.primitives import keywrap
 
 from p2pfs import errors
 
@@ -48,8 +48,6 @@ def master_of(metadata: Mapping[str, Any]) -> str:
 
 def wrap(material: bytes, object_key: bytes) -> dict[str, str]:
     """Return the fields of encryption metadata that hold `object_key`."""
-    from cryptography.hazmat.primitives import keywrap  # imported late: most commands do not need `cryptography`
-
     return {
         "master": fingerprint_of(material),
         "wrapped": base64.b64encode(keywrap.aes_key_wrap(material, object_key)).decode(),
@@ -58,8 +56,6 @@ def wrap(material: bytes, object_key: bytes) -> dict[str, str]:
 
 def unwrap(material: bytes, metadata: Mapping[str, Any]) -> bytes:
     """Return the object's key. Raises Corrupt."""
-    from cryptography.hazmat.primitives import keywrap
-
     try:
         return keywrap.aes_key_unwrap(material, base64.b64decode(metadata["wrapped"], validate=True))
     except (keywrap.InvalidUnwrap, KeyError, TypeError, ValueError):

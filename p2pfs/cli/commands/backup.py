@@ -1,17 +1,13 @@
 """Implements the backup and recovery commands: `s3 export`, `s3 import`, `ledger` and `recovery-kit`."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural, size, utc_date
-
-if TYPE_CHECKING:
-    from p2pfs.client.backup.results import Merged
-    from p2pfs.restore.verbs import RowResult
+lazy from p2pfs.client.backup.results import Merged
+lazy from p2pfs.restore.ledger_merge import OUTCOMES
+lazy from p2pfs.restore.verbs import RowResult
 
 
 def export_buckets(call: Invocation) -> int:
@@ -119,8 +115,6 @@ def _show(call: Invocation, row: RowResult) -> None:
 
 
 def _summarize(call: Invocation, result: Merged) -> None:
-    from p2pfs.restore.ledger_merge import OUTCOMES
-
     counts = [f"{getattr(result, outcome)} {outcome}" for outcome in OUTCOMES if getattr(result, outcome)]
     call.output.result(jsonable(result), ", ".join(counts) or "nothing to do")
     if result.displaced:

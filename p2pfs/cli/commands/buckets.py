@@ -1,7 +1,5 @@
 """Implements the bucket commands: `s3 mb`, `s3 rb`, `s3 quota`, `s3 parity`, `apply` and `snapshot`."""
 
-from __future__ import annotations
-
 from p2pfs import units
 from p2pfs.admin.verbs import Applied
 from p2pfs.buckets.rows import DEFAULT_PARITY

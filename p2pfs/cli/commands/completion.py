@@ -1,9 +1,8 @@
 """Holds the shell scripts that `p2pfs-cli completion SHELL` prints. Their candidates come from `cli/complete.py`."""
 
-from __future__ import annotations
-
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation
+lazy from p2pfs.config import ALL_OPTIONS
 
 BASH = r"""# bash completion for p2pfs-cli and p2pfs-node
 _p2pfs_cli() {
@@ -101,8 +100,6 @@ def completion(call: Invocation) -> int:
 
 def script(shell: str) -> str:
     """Return the script that a shell sources once. Raises UsageError for an unsupported shell."""
-    from p2pfs.config import ALL_OPTIONS
-
     if shell not in SCRIPTS:
         raise errors.UsageError(f"{shell[:40]!r}: there is completion for {', '.join(SCRIPTS)}")
     options = " ".join(f"{name}=" for name in ALL_OPTIONS)

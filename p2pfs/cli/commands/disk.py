@@ -1,21 +1,18 @@
 """Implements `disk ls`, `disk drain`, `disk forget`, `disk accept`, `disk recover` and `disk upgrade`."""
 
-from __future__ import annotations
-
 import collections
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, format_blocks, jsonable, plural, size
 from p2pfs.cli.output import ProgressStep
-
-if TYPE_CHECKING:
-    from p2pfs.admin.verbs import DiskChange, DiskRecovery
-    from p2pfs.disk_health.verbs import DiskReport
+lazy from p2pfs.admin.verbs import DiskChange, DiskRecovery
+lazy from p2pfs.cli.commands.disk_changes import add, replace
+lazy from p2pfs.disk_health.problems import device_groups, shared_device_text
+lazy from p2pfs.disk_health.verbs import DiskReport
 
 HARDWARE_COLUMNS = ("errors", "smart", "device", "model", "serial")
 MAX_IMPACT_S = 10.0
@@ -25,8 +22,6 @@ MAX_IMPACT_S = 10.0
 def disk(call: Invocation) -> int:
     """Run a `disk` subcommand."""
     if call.options["add"] or call.options["replace"]:
-        from p2pfs.cli.commands.disk_changes import add, replace  # imported late: `status` needs none of it
-
         return add(call) if call.options["add"] else replace(call)
     if call.options["drain"]:
         return _drain(call)
@@ -67,8 +62,6 @@ def shown_state(report: DiskReport) -> str:
 
 
 def _hardware_warnings(disks: Sequence[DiskReport]) -> Iterator[str]:
-    from p2pfs.disk_health.problems import device_groups, shared_device_text  # imported late, like the reports
-
     yield from (f"SMART of {it.title}: {it.smart_reason}" for it in disks if it.smart_reason)
     for group in device_groups(disks):
         yield f"{shared_device_text(group)}; `p2pfs-cli disk replace` moves one to another disk"

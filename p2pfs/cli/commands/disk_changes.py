@@ -3,8 +3,6 @@
 Each step follows from the disk's state, so that the command goes on after an interruption, or if the disk dies midway.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Implements `doctor`, which diagnoses the nodes and suggests fixes. If none responds, it examines this machine."""
 
-from __future__ import annotations
-
 import contextlib
 import grp
 import os

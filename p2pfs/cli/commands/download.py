@@ -1,7 +1,5 @@
 """Implements the commands that read content: `get`, `cat`, `export` and `diff`."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import os
@@ -10,7 +8,7 @@ import signal
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING
+lazy import ctypes
 
 from p2pfs import errors
 from p2pfs.base.terminal import printable
@@ -18,14 +16,14 @@ from p2pfs.buckets.names import SCHEME, is_folder_name
 from p2pfs.cli.commands.upload import SKIPPED_EXIT, report_skipped
 from p2pfs.cli.invocation import Invocation, jsonable, plural, size
 from p2pfs.cli.output import one_line, print_stderr
+from p2pfs.client.answers import Updated
 from p2pfs.client.share import is_share_link
-
-if TYPE_CHECKING:
-    from p2pfs.client.answers import FetchedObjects
-    from p2pfs.client.download.update_directory import Updated
-    from p2pfs.client.tally import Transferred
-    from p2pfs.formats.ipld.tree_change import Change
-    from p2pfs.local.file_selection import SkippedEntry
+lazy from p2pfs.client.answers import FetchedObjects
+lazy from p2pfs.client.api.diff import is_local
+lazy from p2pfs.client.download.special_files import own_descriptor, write_all
+lazy from p2pfs.client.tally import Transferred
+lazy from p2pfs.formats.ipld.tree_change import Change
+lazy from p2pfs.local.file_selection import SkippedEntry
 
 STDOUT = "-"
 STOP_SIGNALS = signal.SIGINT, signal.SIGTERM, signal.SIGHUP
@@ -224,8 +222,6 @@ def _interrupt_once(*_: object) -> None:
 
 def _share_one_heap() -> None:
     """glibc gives each thread a heap, each of which would keep the memory of the blocks that it once fetched."""
-    import ctypes
-
     m_arena_max = -8
     with contextlib.suppress(AttributeError):  # another C library
         ctypes.CDLL(None).mallopt(m_arena_max, 1)
@@ -249,16 +245,12 @@ def write_file(call: Invocation, offset: int = 0, length: int | None = None) -> 
 
 def write_chunks(chunks: Iterable[bytes]) -> None:
     """Write to standard output without buffering, because the pieces are already large."""
-    from p2pfs.client.download.special_files import write_all
-
     with open(sys.stdout.fileno(), "wb", buffering=0, closefd=False) as stdout:
         write_all(stdout, chunks)
 
 
 def is_stdout(target: str | None) -> bool:
     """Report whether the target is `-` or a path like /dev/stdout. No result line may follow the data then."""
-    from p2pfs.client.download.special_files import own_descriptor
-
     return target == STDOUT or (target is not None and own_descriptor(target) == sys.stdout.fileno())
 
 
@@ -305,8 +297,6 @@ def change_line(change: Change, word: str | None = None) -> str:
 
 def _sides(call: Invocation) -> list[str]:
     """Return the two arguments, with `./` before one that is a local path and no REF."""
-    from p2pfs.client.api.diff import is_local
-
     sides = [call.read_ref(call.options[name]) for name in ("OLD", "NEW")]
     for number in (1, 0):
         side = sides[number]

@@ -1,15 +1,10 @@
 """Warns of the data that `forget` and `disk forget` would lose, before they act."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable
-
-if TYPE_CHECKING:
-    from p2pfs.admin.verbs import Impact
+lazy from p2pfs.admin.verbs import Impact
 
 _REPORTED_BY_THE_COMMAND = (errors.NotFound, errors.UsageError, errors.Refused, errors.Forbidden, errors.Unreachable)
 

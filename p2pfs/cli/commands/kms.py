@@ -1,16 +1,11 @@
 """Implements `s3 kms`, which manages the master keys of server-side encryption."""
 
-from __future__ import annotations
-
 import time
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural
 from p2pfs.cli.output import ProgressStep
-
-if TYPE_CHECKING:
-    from p2pfs.buckets.master_keys.verbs import MasterKey
+lazy from p2pfs.buckets.master_keys.verbs import MasterKey
 
 
 def kms(call: Invocation) -> int:

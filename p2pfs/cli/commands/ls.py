@@ -1,25 +1,23 @@
 """Implements `ls`, which prints a table fitted to the terminal, or a stable line format for scripts."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy import shutil
+
+lazy from rich.cells import cell_len
 
 from p2pfs import errors
 from p2pfs.base.terminal import printable
 from p2pfs.buckets.names import SCHEME, is_bucket_name, is_folder_name, split_name
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size, utc_date
+lazy from p2pfs.buckets.verbs import ObjectVersion
+lazy from p2pfs.client.answers import Listed, PinRow
+lazy from p2pfs.pins.verbs import Entry
 
-if TYPE_CHECKING:
-    from p2pfs.buckets.verbs import ObjectVersion
-    from p2pfs.client.answers import Listed, PinRow
-    from p2pfs.pins.verbs import Entry
-
-    Listable = PinRow | Entry | Listed
-
+type Listable = PinRow | Entry | Listed
 
 SAMPLE_ROWS = 100
 """Number of rows used to size the name column. With more rows, the column takes all available width."""
@@ -160,8 +158,6 @@ def cell_width(text: str) -> int:
     """Return the text's width in terminal columns. Most CJK characters and emoji take two."""
     if text.isascii():
         return len(text)
-    from rich.cells import cell_len
-
     return cell_len(text)
 
 
@@ -265,6 +261,4 @@ def _version_line(row: Listed) -> str:
 
 
 def _columns() -> int:
-    import shutil
-
     return shutil.get_terminal_size().columns

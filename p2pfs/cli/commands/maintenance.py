@@ -1,17 +1,12 @@
 """Implements the maintenance commands, which trigger a node's background work and report the result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, jsonable, plural
 from p2pfs.cli.output import ProgressStep
 from p2pfs.units import format_size
-
-if TYPE_CHECKING:
-    from p2pfs.admin.verbs import Audited
-    from p2pfs.repair.verbs import AuditStep, ScrubStep
+lazy from p2pfs.admin.verbs import Audited
+lazy from p2pfs.repair.verbs import AuditStep, ScrubStep
 
 MAX_LISTED_PINS = 20
 """Maximum number of pins in text output. --json lists more."""

@@ -1,17 +1,14 @@
 """Implements the membership and access commands: `forget`, `grant`, `invite`, `token`, `web` and `https`."""
 
-from __future__ import annotations
-
 import time
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.access import https_trust
 from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, format_seconds, jsonable, utc_minute
-
-if TYPE_CHECKING:
-    from p2pfs.access.verbs import AccessToken
+lazy from p2pfs.access.verbs import AccessToken
+lazy from p2pfs.config import is_loopback
+lazy from p2pfs.setup import config_file
 
 DAY_S = 24 * 3600.0
 YEAR_S = 365 * DAY_S
@@ -68,8 +65,6 @@ def grant(call: Invocation) -> int:
 
 def invite(call: Invocation) -> int:
     """Print a join token alone on standard output, and how to use it on standard error."""
-    from p2pfs.config import is_loopback
-
     lifetime_s = call.duration("--expires")
     once = call.options["--once"]
     invited = call.client.invite(**({} if lifetime_s is None else {"lasts_s": lifetime_s}), once=once)
@@ -100,8 +95,6 @@ def token(call: Invocation) -> int:
 
 def web(call: Invocation) -> int:
     """Print a link that opens the console and logs the browser in."""
-    from p2pfs.config import is_loopback
-
     lifetime_s = call.duration("--expires")
     issued = _issue_token(call, DAY_S if lifetime_s is None else lifetime_s)
     if not issued.url:
@@ -150,8 +143,6 @@ def https(call: Invocation) -> int:
 
 
 def _turn_on(call: Invocation) -> None:
-    from p2pfs.setup import config_file
-
     if not (name := call.client.reload_disks().file):
         raise errors.Refused("the node has options from -o or its environment; set [gateway] auto_https = on yourself")
     try:

@@ -1,7 +1,5 @@
 """Implements `mirror`."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import functools

@@ -1,22 +1,20 @@
 """Implements the commands for stored names: `stat`, `df`, `rm`, `restore` and `explain`."""
 
-from __future__ import annotations
-
 import collections
 import shlex
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
 
 from p2pfs.cli.commands.disk import disk_space
 from p2pfs.cli.commands.ls import date
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural, size
 from p2pfs.cli.output import one_line
 from p2pfs.formats.crypt import is_link, without_key
-
-if TYPE_CHECKING:
-    from p2pfs.admin.status_verbs import BlockCopy, Explanation, Placement, StripePlacement
-    from p2pfs.health.verbs import Room
-    from p2pfs.pins.verbs import Removed, Stat
+lazy from p2pfs.admin.status_verbs import BlockCopy, Explanation, Placement, StripePlacement
+lazy from p2pfs.client.api.list_and_remove import is_pattern
+lazy from p2pfs.client.parity_text import coding_text, parity_text, stripes_text
+lazy from p2pfs.health.stripe_health import cost_text, survival_text
+lazy from p2pfs.health.verbs import Room
+lazy from p2pfs.pins.verbs import Removed, Stat
 
 MAX_LOCATED_BLOCKS = 20_000
 
@@ -56,9 +54,6 @@ def _locate(call: Invocation, ref: str, info: Stat) -> Explanation | None:
 def _parity_lines(info: Stat, found: Explanation | None) -> Iterator[tuple[str, str]]:
     if info.coding is None:
         return
-    from p2pfs.client.parity_text import coding_text
-    from p2pfs.health.stripe_health import cost_text, survival_text
-
     yield "policy", coding_text(info.coding)
     if found is None or found.survives is None or found.stored_bytes is None:
         yield "safety", "p2pfs-cli explain shows where its blocks are"
@@ -87,8 +82,6 @@ def df(call: Invocation) -> int:
 
 
 def _room_summary(space: Room) -> Iterator[str]:
-    from p2pfs.client.parity_text import parity_text, stripes_text
-
     policy = plural(space.copies, "replica")
     if space.parity is not None and space.parity.survives is not None:
         policy = f"parity {space.parity.code} (small files get {policy})"
@@ -122,8 +115,6 @@ def _room_summary(space: Room) -> Iterator[str]:
 
 def remove(call: Invocation) -> int:
     """Remove pins, and print which were removed and until when they can be restored."""
-    from p2pfs.client.api.list_and_remove import is_pattern
-
     dry_run, keep_last = call.options["--dry-run"], call.count("--keep-last") or 0
     older_than_s = call.age("--older-than") or 0.0
     is_all_versions = not (keep_last or older_than_s)
@@ -201,8 +192,6 @@ def _block_lines(blocks: Iterable[Placement]) -> Iterator[str]:
 
 
 def _stripe_lines(stripe: StripePlacement) -> Iterator[str]:
-    from p2pfs.health.stripe_health import survival_text
-
     state = survival_text(stripe.survives) if stripe.survives.disks >= 0 else "too few blocks to rebuild the others"
     yield f"stripe {stripe.number}, parity {stripe.code}: {state}"
     for block in stripe.blocks:
@@ -233,9 +222,6 @@ def _placement_summary(end: Explanation) -> Iterator[str]:
         )
         yield end.advice
         return
-    from p2pfs.client.parity_text import coding_text
-    from p2pfs.health.stripe_health import cost_text, survival_text
-
     policy = "" if end.coding is None else f"{coding_text(end.coding)}; "
     stripes = f"{plural(end.stripes.stripes, 'stripe')}, {_weak_stripes(end)} weakened; " if end.stripes else ""
     yield f"{totals}: {policy}{stripes}{plural(end.lost, 'block')} lost; {asked}"

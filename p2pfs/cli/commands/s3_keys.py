@@ -1,24 +1,23 @@
 """Implements `s3 key`, which creates, imports, lists and removes access keys."""
 
-from __future__ import annotations
-
 import math
 import shlex
 import sys
 import time
 from operator import itemgetter
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypedDict
+from typing import Literal, NamedTuple, TypedDict
+lazy import getpass
 
 from p2pfs import errors
 from p2pfs.access import https_trust
 from p2pfs.buckets.names import SCHEME, is_bucket_name
 from p2pfs.cli.invocation import Invocation, jsonable
 from p2pfs.protocol.rights import BACKUP, RESTIC
-
-if TYPE_CHECKING:
-    from p2pfs.access.verbs import AccessKey, NewAccessKey
-    from p2pfs.client.credentials_file import Credentials
-    from p2pfs.client.minio_iam import Export, Rights
+lazy from p2pfs.access.verbs import AccessKey, NewAccessKey
+lazy from p2pfs.client import credentials_file, minio_iam
+lazy from p2pfs.client.credentials_file import Credentials
+lazy from p2pfs.client.minio_iam import ROLES, Export, Rights, greatest
+lazy from p2pfs.config.value_types import is_loopback
 
 _PIPED_COLUMNS = ["ACCESS KEY", "ROLE", "BUCKET", "MADE", "EXPIRES", "NAME"]
 
@@ -86,8 +85,6 @@ def _create(call: Invocation) -> None:
 
 def _print_endpoint(call: Invocation, new: NewAccessKey) -> None:
     """Print to standard error: standard output gets exported, and the node cannot know how a client reaches it."""
-    from p2pfs.config.value_types import is_loopback
-
     if not new.endpoint:
         call.output.remark("this node does not serve S3 ([s3] listen); use the endpoint of another node")
         return
@@ -104,8 +101,6 @@ def _print_endpoint(call: Invocation, new: NewAccessKey) -> None:
 
 
 def _import(call: Invocation) -> int:
-    from p2pfs.client import credentials_file, minio_iam
-
     limits, path = _limits(call), call.options["FILE"] or "-"
     source = "standard input" if path == "-" else path
     is_typed = path == "-" and sys.stdin is not None and sys.stdin.isatty()
@@ -136,10 +131,6 @@ def _import_one(call: Invocation, given: Credentials, limits: _Limits) -> None:
 
 
 def _prompt() -> Credentials:
-    import getpass
-
-    from p2pfs.client.credentials_file import Credentials
-
     try:  # neither is echoed, in case both are pasted at once
         entered = getpass.getpass("access key (not shown): "), getpass.getpass("secret key (not shown): ")
     except (EOFError, UnicodeError):
@@ -210,8 +201,6 @@ def _import_minio_keys(call: Invocation, export: Export) -> int:
 
 
 def _ceiling(call: Invocation) -> Rights:
-    from p2pfs.client.minio_iam import ROLES, Rights
-
     role, text, prefix = call.options["--role"] or "admin", call.options["--bucket"] or "", call.options["--prefix"]
     buckets = sorted({it.removeprefix(SCHEME).rstrip("/") for it in text.replace(",", " ").split()})
     if role not in ROLES:
@@ -238,8 +227,6 @@ def _import_key(
     call: Invocation, export: Export, name: str, most: Rights, lifetime_s: float | None, present: AccessKey | None
 ) -> _Imported:
     """Raises UsageError with the reason to skip the key."""
-    from p2pfs.client.minio_iam import Rights, greatest
-
     given, now = export.credentials(name), time.time()
     expires = min(given.expires or math.inf, math.inf if lifetime_s is None else now + lifetime_s)
     if expires < now + 1:

@@ -1,11 +1,12 @@
 """Implements `share`, which makes, lists and revokes share links."""
 
-from __future__ import annotations
+lazy from urllib.parse import urlsplit
 
 from p2pfs import errors
 from p2pfs.access.https_trust import FRAGMENT
 from p2pfs.cli.invocation import Invocation, jsonable, utc_minute
 from p2pfs.cli.output import print_stderr
+lazy from p2pfs.config import is_loopback
 
 
 def share(call: Invocation) -> int:
@@ -22,10 +23,6 @@ def share(call: Invocation) -> int:
 
 
 def _create(call: Invocation) -> None:
-    from urllib.parse import urlsplit
-
-    from p2pfs.config import is_loopback
-
     if call.ref in ("revoke", "rm") and not call.options["--"]:
         raise errors.UsageError(f"to revoke a link: share revoke LINK; to share this name: share -- {call.ref}")
     lifetime_s = call.duration("--expires")

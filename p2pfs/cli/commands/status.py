@@ -1,20 +1,18 @@
 """Implements `peers`, `status` and `test-alert`, which show the state of the cluster."""
 
-from __future__ import annotations
-
 import collections
 import time
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING
 
 from p2pfs.cli.commands.disk import disk_lines, shown_state
 from p2pfs.cli.invocation import Invocation, format_blocks, format_seconds, jsonable, size
-
-if TYPE_CHECKING:
-    from p2pfs.admin.status_verbs import AuditState, Status
-    from p2pfs.health.ledger_view import LedgerView
-    from p2pfs.repair.audit.audit_counts import AuditCounts
-    from p2pfs.repair.verbs import ScrubState
+lazy from p2pfs.admin.status_verbs import AuditState, Status
+lazy from p2pfs.cli.commands.mirror import completeness
+lazy from p2pfs.client.parity_text import parity_text, stripes_text
+lazy from p2pfs.health.ledger_view import LedgerView
+lazy from p2pfs.health.status_summary import digest
+lazy from p2pfs.repair.audit.audit_counts import AuditCounts
+lazy from p2pfs.repair.verbs import ScrubState
 
 MAX_LOST = 20
 """Maximum number of lost pins in text output. --json lists all."""
@@ -56,8 +54,6 @@ def send_test_alert(call: Invocation) -> int:
 
 def summary_lines(report: Status) -> Iterator[str]:
     """Format what a person needs: the verdict, each cause with its remedy, and a few titled lines."""
-    from p2pfs.health.status_summary import digest
-
     yield report.verdict
     yield from (f"  {line}" for line in digest(jsonable(report)).lines())
     yield from _titled([*_main_topics(report), *_mirror_topics(report)])
@@ -114,8 +110,6 @@ def _lost_topics(report: Status) -> Iterator[tuple[str, str]]:
 
 def _mirror_topics(report: Status) -> Iterator[tuple[str, str]]:
     if report.mirrors or report.mirrored_by:
-        from p2pfs.cli.commands.mirror import completeness
-
         for it in report.mirrors or ():
             yield "mirror", f"{it.name}: {completeness(it.complete) if it.state == 'following' else it.state}"
         for other in report.mirrored_by or ():
@@ -182,8 +176,6 @@ def _topics(report: Status, now: float) -> Iterator[tuple[str, str]]:
 
 
 def _parity_topics(report: Status) -> Iterator[tuple[str, str]]:
-    from p2pfs.client.parity_text import parity_text, stripes_text
-
     if stripes := stripes_text(report.stripes):
         yield "stripes", stripes
     if report.temporary_bytes:

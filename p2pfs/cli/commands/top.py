@@ -1,7 +1,5 @@
 """Implements `top`, a live display of one node's view of the cluster, using requests that every node supports."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select
@@ -9,15 +7,14 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+lazy import termios
+lazy import tty
 
 from p2pfs import errors
 from p2pfs.cli.commands.top_state import NodeHistory, Sample, Snapshot, parse_counters
 from p2pfs.cli.invocation import Invocation, jsonable
-
-if TYPE_CHECKING:
-    from p2pfs.cli.commands.top_view import TopView
-    from p2pfs.client import Client
+lazy from p2pfs.cli.commands.top_view import TopView
+lazy from p2pfs.client import Client
 
 POLL_INTERVAL_S = 2.0
 REQUEST_TIMEOUT_S = 10.0
@@ -102,9 +99,6 @@ def _cbreak_stdin() -> Iterator[int | None]:
     if sys.stdin is None or not sys.stdin.isatty():
         yield None
         return
-    import termios
-    import tty
-
     stdin_fd = sys.stdin.fileno()
     saved = termios.tcgetattr(stdin_fd)
     try:

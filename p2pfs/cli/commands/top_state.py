@@ -1,7 +1,5 @@
 """Holds the state of `top`: a node's latest responses, and the rates between samples."""
 
-from __future__ import annotations
-
 import collections
 import re
 import threading

@@ -1,10 +1,7 @@
 """Renders the `top` screen. It is kept apart because importing rich takes longer than other commands take to run."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
@@ -16,10 +13,8 @@ from p2pfs.cli.commands.status import ledger_lines
 from p2pfs.cli.invocation import format_seconds, plural, size
 from p2pfs.cli.output import one_line
 from p2pfs.client.parity_text import stripes_text
-
-if TYPE_CHECKING:
-    from p2pfs.admin.status_verbs import Peer, Status
-    from p2pfs.cli.commands.top_state import NodeHistory, Rates
+lazy from p2pfs.admin.status_verbs import Peer, Status
+lazy from p2pfs.cli.commands.top_state import NodeHistory, Rates
 
 STYLES = {"healthy": "bold green", "degraded": "bold yellow", "at-risk": "bold red", "lost": "bold red",
           "alive": "green", "draining": "cyan", "suspect": "yellow", "dead": "red", "no-disk": "red", "away": "dim"}

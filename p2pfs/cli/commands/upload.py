@@ -1,26 +1,28 @@
 """Implements the upload commands `store` and `import`, and `id`, which only computes a CID."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os
 import sys
 import warnings
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, TypedDict
+from typing import TypedDict
 
 from p2pfs import errors
 from p2pfs.base.terminal import printable
 from p2pfs.buckets.names import SCHEME
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
 from p2pfs.cli.output import one_line, print_stderr
-
-if TYPE_CHECKING:
-    from p2pfs.client.answers import StoredObjects
-    from p2pfs.client.upload.receipts import Stored
-    from p2pfs.local.file_selection import FileSelection, SkippedEntry
-    from p2pfs.pins.verbs import Imported
+lazy from p2pfs.client.answers import StoredObjects
+lazy from p2pfs.client.part_files import local_errors
+lazy from p2pfs.client.upload.exclude import build_selection
+lazy from p2pfs.client.upload.receipts import Stored
+lazy from p2pfs.formats.ipld.import_profile import profile
+lazy from p2pfs.health.stripe_health import survival_text
+lazy from p2pfs.local.compute_cid import identify
+lazy from p2pfs.local.file_selection import FileSelection, SkippedEntry
+lazy from p2pfs.local.tree_walk import base_name
+lazy from p2pfs.pins.verbs import Imported
 
 STDIN = "-"
 SKIPPED_EXIT = 10
@@ -132,8 +134,6 @@ def _placement(stored: Stored) -> str:
     if not nodes:
         return "nothing was stored"
     if stored.coding is not None and stored.survives is not None:
-        from p2pfs.health.stripe_health import survival_text
-
         return f"parity {stored.coding.partition(',')[0]} on {nodes}; {survival_text(stored.survives)}"
     remark = "; too small for a stripe" if stored.coding and not stored.coding.endswith(",pending") else ""
     if stored.disk_replicas:
@@ -154,8 +154,6 @@ def resumable(call: Invocation, path: str) -> Iterator[None]:
 
 def warn_name_clashes(call: Invocation, paths: list[str]) -> None:
     """Warn if several PATHs get the same name and so become versions of each other. Raises UsageError with --keep."""
-    from p2pfs.local.tree_walk import base_name
-
     by_name: dict[str, dict[str, str]] = {}
     for path in paths if len(paths) > 1 and not call.encrypt else ():
         with contextlib.suppress(errors.NotFound, OSError):  # the store itself reports these
@@ -211,8 +209,6 @@ def open_source(path: str) -> Iterator[str | io.FileIO]:
         return
     if sys.stdin is None:
         raise errors.UsageError("standard input is closed, and - reads it; give it a file or a pipe")
-    from p2pfs.client.part_files import local_errors
-
     with io.FileIO(sys.stdin.fileno(), closefd=False) as stdin, local_errors("standard input"):
         yield stdin
 
@@ -245,10 +241,6 @@ def import_car(call: Invocation) -> int:
 
 def id_(call: Invocation) -> int:
     """Compute and print CIDs locally, without a node."""
-    from p2pfs.client.upload.exclude import build_selection
-    from p2pfs.formats.ipld.import_profile import profile
-    from p2pfs.local.compute_cid import identify
-
     chosen = {key: call.options[f"--{key}"] for key in ("chunker", "hash") if call.options[f"--{key}"] is not None}
     dag_profile = profile(**chosen)
 

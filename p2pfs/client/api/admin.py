@@ -1,7 +1,5 @@
 """Client methods for cluster administration and access control."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -24,6 +22,10 @@ from p2pfs.formats.stripes.status_records import Backlog
 from p2pfs.protocol.verbs import Tick
 from p2pfs.repair.verbs import AuditStep, Scrubbed, ScrubStep
 from p2pfs.transfers.verbs import TRANSFERS, Transfer
+lazy from p2pfs.buckets.gateway_verbs import CHANGE, ROWS, RowQuery
+lazy from p2pfs.buckets.rows import OBJECT, PART, VERSION, bucket_row_key, to_bucket
+lazy from p2pfs.buckets.transactions import write_bucket
+lazy from p2pfs.client import client_certificate
 
 
 @checks_arguments
@@ -143,8 +145,6 @@ class AdminApi(ClientBase):
         The key is generated locally and never leaves `path`. Raises Refused if `path` exists or the cluster uses the
         operator's own certificate authority; also UsageError, Forbidden.
         """
-        from p2pfs.client import client_certificate
-
         seconds = int(check_finite(expires_s))
         return client_certificate.grant(self._calls, self._deadline(), name, role, seconds, local_path(path))
 
@@ -175,10 +175,6 @@ class AdminApi(ClientBase):
 
         Works only over the control socket. Data above the quota is kept. Raises NotFound, Forbidden.
         """
-        from p2pfs.buckets.gateway_verbs import CHANGE, ROWS, RowQuery  # they would slow every command's start
-        from p2pfs.buckets.rows import OBJECT, PART, VERSION, bucket_row_key, to_bucket
-        from p2pfs.buckets.transactions import write_bucket
-
         used = sum(self._call(ROWS, RowQuery(usage=[kind, bucket])).usage[1] for kind in (OBJECT, VERSION, PART))
         while (row := self._call(ROWS, RowQuery([bucket_row_key(bucket)])).places[0]) is not None:
             settings = to_bucket(row)

@@ -1,10 +1,8 @@
 """Client methods that back up and restore buckets, write a recovery kit, and resolve conflicts in the ledger."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.admin.verbs import ACCEPTLOSS, LEADER, LeaderInfo, LeaderRequest
@@ -24,9 +22,14 @@ from p2pfs.restore.verbs import (
     ConflictsRequest,
     RowResult,
 )
-
-if TYPE_CHECKING:
-    from p2pfs.backup.recovery_kit import Kit
+lazy from p2pfs.backup import recovery_kit
+lazy from p2pfs.backup.recovery_kit import Kit
+lazy from p2pfs.client.backup import exporter
+lazy from p2pfs.client.backup.directory_layout import BackupFolder
+lazy from p2pfs.client.backup.importer import Importer, OutcomeCounter
+lazy from p2pfs.client.kit_file import read_kit
+lazy from p2pfs.formats.crypt import key_export
+lazy from p2pfs.restore.ledger_merge import Scope
 
 
 class RecoveryKit(NamedTuple):
@@ -55,9 +58,6 @@ class RecoveryApi(ClientBase):
         `keep` limits their number (including this one). `report` is called for each object or pin whose content the
         cluster cannot provide. Raises Refused if the directory contains other files.
         """
-        from p2pfs.client.backup import exporter
-        from p2pfs.client.backup.directory_layout import BackupFolder
-
         if keep is not None and keep < 1:
             raise errors.UsageError("keep must be 1 or more")
         if verify and not content:
@@ -81,9 +81,6 @@ class RecoveryApi(ClientBase):
         `force`, and then become conflicts; locked versions are never replaced. `report` receives the outcome of each
         row. A damaged dump raises Corrupt or Malformed before anything is changed.
         """
-        from p2pfs.client.backup.importer import Importer
-        from p2pfs.restore.ledger_merge import Scope
-
         name, parsed_scope = local_path(path), Scope.parse(scope or "")
         with local_errors(target=name):
             return Importer(self._calls, self._deadline(), name, report, progress).run(parsed_scope, bool(force))
@@ -124,8 +121,6 @@ class RecoveryApi(ClientBase):
     def _resolve_conflicts(
         self, verb: Streaming[ConflictsRequest, RowResult, None], request: ConflictsRequest, report: OnRow | None
     ) -> Merged:
-        from p2pfs.client.backup.importer import OutcomeCounter
-
         counter = OutcomeCounter(report)
         for row in self._rows(verb, request._replace(displaced=counter.history)):
             counter.add(row)
@@ -142,9 +137,6 @@ class RecoveryKitApi(ClientBase):
         This needs the role admin on the control socket. Raises Refused if the file exists, unless it is a kit of this
         node that has no secret or key which the new one lacks.
         """
-        from p2pfs.backup import recovery_kit
-        from p2pfs.formats.crypt import key_export
-
         target = local_path(path)
         if os.path.islink(target):  # such as /dev/stdout; the kit would replace the link
             raise errors.Refused(f"{target} is a symbolic link; name the file itself")
@@ -163,8 +155,6 @@ class RecoveryKitApi(ClientBase):
         return RecoveryKit(target, kit.node, list(kit.contents().values()), parts.end.missing)
 
     def _check_replaceable(self, target: str, new: Kit, encrypt: bool) -> None:
-        from p2pfs.client.kit_file import read_kit
-
         def passphrase() -> bytes:
             if not encrypt:
                 raise errors.Refused(f"{target} is encrypted; give its passphrase too, or name another file")

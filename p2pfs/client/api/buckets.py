@@ -1,10 +1,9 @@
 """Client methods that create and delete buckets, list their objects, and move folders to and from them."""
 
-from __future__ import annotations
-
 import os
 import warnings
 from collections.abc import Callable, Iterator, Sequence
+lazy import glob
 
 from p2pfs import errors
 from p2pfs.admin.verbs import APPLY, Applied, ApplyRequest
@@ -27,6 +26,11 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.calls import OnProgress
 from p2pfs.pins.verbs import StoreOptions
+lazy from p2pfs.client.apply_file import read_declarations
+lazy from p2pfs.client.download.get_objects import get_objects
+lazy from p2pfs.client.download.get_options import GetOptions
+lazy from p2pfs.client.upload.exclude import build_selection
+lazy from p2pfs.client.upload.send_objects import ObjectsUpload
 
 
 @checks_arguments
@@ -57,8 +61,6 @@ class BucketsApi(NamesApi):
         All is checked before the first change, and nothing is deleted. After a failure, `on_result` has been told what
         was done, and the call can be repeated. Raises ConfigError for the file, and Refused.
         """
-        from p2pfs.client.apply_file import read_declarations
-
         results = []
         for result in self._rows(APPLY, ApplyRequest(read_declarations(local_path(path)), bool(dry_run))):
             results.append(result)
@@ -85,9 +87,6 @@ class BucketsApi(NamesApi):
         Objects appear one by one, and none is removed. The options are those of `store`, but only the bucket's
         default encryption can apply. A symbolic link counts as an entry that cannot be stored. Raises as `store` does.
         """
-        from p2pfs.client.upload.exclude import build_selection
-        from p2pfs.client.upload.send_objects import ObjectsUpload
-
         if self._secrets.key_source(encrypt) is not None:
             raise errors.UsageError("encrypted content cannot be an object: S3 clients could not read it")
         path, name = local_path(directory), _folder_name(name)
@@ -122,9 +121,6 @@ class BucketsApi(NamesApi):
 
         Raises NotFound if no key has the prefix, and what `get` raises.
         """
-        from p2pfs.client.download.get_objects import get_objects
-        from p2pfs.client.download.get_options import GetOptions
-
         if (delete or dry_run) and not update:
             raise errors.UsageError("delete and dry_run require update=True")
         name, target = _folder_name(name), None if path is None else local_path(path)
@@ -138,8 +134,6 @@ class BucketsApi(NamesApi):
 
     def _is_pin_name(self, name: str) -> bool:
         """Return whether an `s3://` name means a pin. Such pins must exist, so a mistyped bucket stays an error."""
-        import glob  # every command would pay for it
-
         bucket = split_name(name)[0]
         if bucket in [it.name for it in self.buckets()]:
             return False

@@ -1,11 +1,9 @@
 """State shared by all client methods: the connection pool, the user's secrets and the timeout."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Self
+from typing import Self
 
 from p2pfs import errors
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
@@ -17,10 +15,9 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.settings import NodeLocation, find
 from p2pfs.formats.crypt import is_link
 from p2pfs.protocol.verbs import Streaming, Verb
-
-if TYPE_CHECKING:
-    from p2pfs.client.encrypted_links import EncryptedRef
-    from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+lazy from p2pfs.client.download import decrypt
+lazy from p2pfs.client.encrypted_links import EncryptedRef
+lazy from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 
 
 @checks_arguments
@@ -74,13 +71,9 @@ class ClientBase:
 
     def _encrypted_object(self, ref: str) -> EncryptedContent:
         """Return the content of an object for which the node raised Encrypted."""
-        from p2pfs.client.download import decrypt
-
         return decrypt.find_object(self._calls, ref, self._deadline())
 
     def _encrypted(self, link: str) -> EncryptedRef:
-        from p2pfs.client.encrypted_links import EncryptedRef
-
         return EncryptedRef(self._calls, self._secrets, link, self._deadline())
 
     def _node_ref(self, ref: Ref) -> str:

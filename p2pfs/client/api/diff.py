@@ -1,11 +1,8 @@
 """Client methods that compare versions, and that say which version a date means."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME, is_folder_name
@@ -15,9 +12,10 @@ from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.share import is_share_link
 from p2pfs.formats.crypt import is_link
 from p2pfs.pins.verbs import RESOLVE, ByRef, Resolved
-
-if TYPE_CHECKING:
-    from p2pfs.formats.ipld.tree_change import Change
+lazy from p2pfs.client.download import compare
+lazy from p2pfs.client.upload.exclude import build_selection
+lazy from p2pfs.formats.ipld.tree_change import Change
+lazy from p2pfs.formats.version_refs import NEEDS_ZONE, DatedRef
 
 
 def is_local(side: Ref) -> bool:
@@ -43,8 +41,6 @@ class DiffApi(GetApi):
         """
         if is_local(old) and is_local(new):
             raise errors.UsageError(f"{old} and {new} are both local; one of them must be stored")
-        from p2pfs.client.download import compare
-
         if not is_local(old) and not is_local(new):
             if exclude or exclude_from:
                 raise errors.UsageError("exclude patterns apply to a local directory, but both sides are stored")
@@ -58,8 +54,6 @@ class DiffApi(GetApi):
             except errors.Encrypted:
                 with self.open(old) as old_file, self.open(new) as new_file:
                     return iter(compare.compare_content(old_file, new_file))
-        from p2pfs.client.upload.exclude import build_selection
-
         ref, path = (ref_text(new), local_path(str(old))) if is_local(old) else (ref_text(old), local_path(str(new)))
         selection = build_selection(path, exclude, exclude_from, strict=False)
         with local_errors(target=path):
@@ -68,8 +62,6 @@ class DiffApi(GetApi):
         return iter(changes if is_local(old) else compare.reverse(changes))
 
     def _compare_local(self, ref: str, path: str) -> list[Change]:
-        from p2pfs.client.download import compare
-
         try:
             return compare.compare_local(self._calls, self._root(ref), path, self._deadline())
         except errors.Encrypted:
@@ -92,8 +84,6 @@ class DiffApi(GetApi):
         """Add this machine's time zone to `NAME@DATE`, as other methods require. A name or other REF is unchanged."""
         if "@" not in ref or is_link(ref) or is_share_link(ref):
             return ref
-        from p2pfs.formats.version_refs import NEEDS_ZONE, DatedRef
-
         dated = DatedRef.parse(ref)
         if dated is None or dated.zone:
             return ref

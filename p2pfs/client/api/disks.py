@@ -1,7 +1,5 @@
 """Client methods for the disks of the nodes (docs/internals/DISKS.md)."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 

@@ -1,14 +1,14 @@
 """Client methods that download content."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import IO, TYPE_CHECKING, Literal, overload
+from typing import IO, Literal, overload
+lazy from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.client.answers import Updated
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.download import special_files
@@ -19,15 +19,18 @@ from p2pfs.client.tally import Tally, Transferred
 from p2pfs.formats.crypt import is_link
 from p2pfs.local.file_selection import SkippedEntry
 from p2pfs.pins.verbs import READ, ReadRange
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from p2pfs.client.download.get_options import GetOptions
-    from p2pfs.client.download.update_directory import Updated
-    from p2pfs.client.rpc.deadline import Deadline
-    from p2pfs.formats.crypt.encrypted_content import EncryptedContent
-    from p2pfs.formats.ipld.cid import CID
+lazy from p2pfs.client.download import decrypt
+lazy from p2pfs.client.download import export_car as download_export_car
+lazy from p2pfs.client.download import get as download_get
+lazy from p2pfs.client.download.get_options import GetOptions
+lazy from p2pfs.client.download.remote_file import RemoteFile
+lazy from p2pfs.client.mount import block_cache, roots, server
+lazy from p2pfs.client.rpc.deadline import Deadline
+lazy from p2pfs.client.share import get as share_get
+lazy from p2pfs.client.share import http_reader
+lazy from p2pfs.client.share import update as share_update
+lazy from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+lazy from p2pfs.formats.ipld.cid import CID
 
 BUFFER_BYTES = 128 * 1024
 MOUNT_CACHE_BYTES, MIN_MOUNT_CACHE_BYTES = 32 * 1024 * 1024, 16 * 1024 * 1024
@@ -89,10 +92,6 @@ class GetApi(ClientBase):
         Without that function, Refused is raised once the rest is in place. An update lists it in `left_out`, and needs
         a `path` for a folder.
         """
-        from pathlib import Path
-
-        from p2pfs.client.download.get_options import GetOptions
-
         ref, options = ref_text(ref), GetOptions(force, delete, dry_run, use_umask, on_assumed_private)
         if like is not None:
             if is_link(ref) or is_share_link(ref):
@@ -106,8 +105,6 @@ class GetApi(ClientBase):
             special_files.write(local_path(path), self.read(ref), force, self._deadline(), progress)
             return Path(path)
         target = None if path is None else local_path(path)
-        from p2pfs.client.download import get as download_get
-
         tally = Tally(deadline := self._deadline(), progress)
         if is_share_link(ref):
             target = self._get_shared(ref, target, options, deadline, tally, on_left_out)
@@ -124,8 +121,6 @@ class GetApi(ClientBase):
         self, link: str, path: str | None, options: GetOptions, deadline: Deadline, tally: Tally,
         on_left_out: Callable[[SkippedEntry], object] | None,
     ) -> str:
-        from p2pfs.client.share import get as share_get
-
         target, left_out = share_get.get(link, path, options, deadline, tally)
         for entry in left_out:
             if on_left_out is None:
@@ -134,13 +129,9 @@ class GetApi(ClientBase):
         return target
 
     def _update(self, ref: str, path: str | None, options: GetOptions, progress: OnProgress | None) -> Updated:
-        from p2pfs.client.download import get as download_get
-
         tally = Tally(deadline := self._deadline(), progress)
         with local_errors(target=path):
             if is_share_link(ref):
-                from p2pfs.client.share import update as share_update
-
                 result = share_update.update(ref, path, options, deadline, tally)
             elif is_link(ref):
                 result = self._encrypted(ref).update(path, options, tally)
@@ -154,8 +145,6 @@ class GetApi(ClientBase):
         A name is resolved once, so later changes do not affect the open file. For `sha256:HEX` the catalog is trusted,
         whereas `get` and `read` verify the hash.
         """
-        from p2pfs.client.download.remote_file import RemoteFile
-
         ref = ref_text(ref)
         if is_share_link(ref):
             raise errors.Unsupported("a share link cannot be opened as a file object; use get or read")
@@ -188,8 +177,6 @@ class GetApi(ClientBase):
         by default 30 s, gives the program EIO and `on_error` the cause. Only other processes may use the mount: a page
         fault in this one would wait for itself.
         """
-        from p2pfs.client.mount import block_cache, roots, server
-
         if cache_bytes is not None and cache_bytes < MIN_MOUNT_CACHE_BYTES:
             raise errors.UsageError(f"the cache of a mount must have at least {MIN_MOUNT_CACHE_BYTES >> 20} MiB")
         self._calls.pool.max_idle = MOUNT_CONNECTIONS
@@ -202,8 +189,6 @@ class GetApi(ClientBase):
             server.Server(fd, root, on_error or (lambda text: None)).run(on_ready or (lambda: None))
 
     def _decrypt(self, file: EncryptedContent, offset: int, length: int | None) -> Iterator[memoryview]:
-        from p2pfs.client.download import decrypt
-
         return decrypt.read(self._calls, file, offset, length, self._deadline())
 
     def read(self, ref: Ref, offset: int = 0, length: int | None = None) -> Iterator[bytes]:
@@ -217,8 +202,6 @@ class GetApi(ClientBase):
             raise errors.UsageError(f"offset {offset}, length {length}: both must be 0 or more; omit length for all")
         ref = ref_text(ref)
         if is_share_link(ref):
-            from p2pfs.client.share import http_reader
-
             yield from http_reader.read(ref, offset, length, self._deadline())
             return
         if is_link(ref):
@@ -254,9 +237,6 @@ class GetApi(ClientBase):
         The CAR of an object with SSE-C holds its ciphertext, and `on_ciphertext` is then called at the end. A new file
         is as private as the target of a `get`, which explains the last two arguments.
         """
-        from p2pfs.client.download import export_car as download_export_car
-        from p2pfs.client.download.get_options import GetOptions
-
         node_ref, options = self._node_ref(ref), GetOptions(force, False, False, use_umask, on_assumed_private)
         end = download_export_car.export_car(self._calls, node_ref, file, options, self._deadline(), progress)
         if end.encrypted and on_ciphertext is not None:

@@ -1,7 +1,5 @@
 """Client methods that list, inspect, remove and restore stored content."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Generator, Iterable, Iterator
 from operator import attrgetter
@@ -42,6 +40,7 @@ from p2pfs.pins.verbs import (
     Stat,
     Version,
 )
+lazy from p2pfs.local.tree_walk import MAX_TREE_DEPTH
 
 PAGE_ROWS = 100
 """The first page is small, so that a long listing starts to appear immediately."""
@@ -72,8 +71,6 @@ class NamesApi(ClientBase):
         return self._rows(LIST, ByRef(ref))
 
     def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry]:
-        from p2pfs.local.tree_walk import MAX_TREE_DEPTH
-
         if depth > MAX_TREE_DEPTH:
             raise errors.Refused(f"{path[:200]!r}: over {MAX_TREE_DEPTH} nested directories")
         entries: Iterator[Entry] = self._calls.rows(deadline, LIST, ByRef(ref))

@@ -1,12 +1,10 @@
 """Client methods for the master keys of server-side encryption (docs/ENCRYPTION.md). They need the role admin."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.buckets.master_keys import verbs
@@ -16,9 +14,10 @@ from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.restore.verbs import KMS_REBIND, Rebound
-
-if TYPE_CHECKING:
-    from p2pfs.buckets.master_keys.key_text import Key
+lazy from p2pfs.buckets.master_keys import key_text, wrapping
+lazy from p2pfs.buckets.master_keys.key_text import Key
+lazy from p2pfs.client.kit_file import is_kit, read_kit
+lazy from p2pfs.formats.crypt import key_export
 
 POLL_S = 0.5
 
@@ -57,8 +56,6 @@ class MasterKeysApi(ClientBase):
 
         Raises Refused if it exists, unless it has that material, and Unready if too few members can save it.
         """
-        from p2pfs.buckets.master_keys import key_text, wrapping
-
         request = KeyRequest(wrapping.key_name(name))
         if material is not None:
             if len(material) != wrapping.KEY_BYTES:
@@ -102,9 +99,6 @@ class MasterKeysApi(ClientBase):
         Raises NotFound if there are none. Raises Refused for a symbolic link, if the file exists without `force`, and
         if it is an export that has other keys, is damaged, or has another passphrase.
         """
-        from p2pfs.buckets.master_keys import key_text
-        from p2pfs.formats.crypt import key_export
-
         target = local_path(path)
         if os.path.islink(target):  # such as /dev/stdout; the keys would replace the link
             raise errors.Refused(f"{target} is a symbolic link; name the file itself")
@@ -128,8 +122,6 @@ class MasterKeysApi(ClientBase):
     def _may_replace(self, path: str, keys: list[Key]) -> bool:
         """Return whether `keys` are known to include all that a file has. Raises Refused if it is an export with more.
         """
-        from p2pfs.buckets.master_keys import key_text
-
         remedy = "so it is not replaced; keep it, and export to another file"
         try:
             data = self._read_keys(path)
@@ -149,9 +141,6 @@ class MasterKeysApi(ClientBase):
 
     def _read_keys(self, path: str) -> bytes:
         """Return the text of an export. Raises Corrupt, and UsageError if it needs a passphrase and there is none."""
-        from p2pfs.buckets.master_keys import key_text
-        from p2pfs.formats.crypt import key_export
-
         with local_errors(path), open(path, "rb") as file:
             data = file.read(key_text.MAX_BYTES)
         return key_export.decrypt(data, self._secrets.passphrase()) if key_export.is_encrypted(data) else data
@@ -162,9 +151,6 @@ class MasterKeysApi(ClientBase):
         A kit also opens the later keys that a mirror, an import or this cluster has in escrow. Raises NotFound, and
         Corrupt if the file has no intact key or the passphrase is wrong.
         """
-        from p2pfs.buckets.master_keys import key_text
-        from p2pfs.client.kit_file import is_kit, read_kit
-
         source, recovery_keys = local_path(path), []
         if is_kit(source):
             kit = read_kit(source, self._secrets.passphrase)

@@ -1,7 +1,5 @@
 """Client methods for mirrors (docs/MIRROR.md)."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -13,6 +11,7 @@ from p2pfs.formats.json_records import decode
 from p2pfs.mirror.verbs import LIST_MIRRORS, MIRRORS, Command, MirrorEntry, MirrorResult, MirrorState
 from p2pfs.protocol import wire
 from p2pfs.protocol.verbs import Progress
+lazy from p2pfs.client.mirror_credentials import read_credentials, read_secrets
 
 OnEntry = Callable[[MirrorEntry], None]
 
@@ -30,8 +29,6 @@ class MirrorsApi(ClientBase):
 
         `only` has `s3://BUCKET[/PREFIX]` and patterns of pins. With `adopt`, buckets of the same names become copies.
         """
-        from p2pfs.client.mirror_credentials import read_credentials
-
         for seconds in (retain_s, interval_s):
             check_finite(seconds or 0)
         return self._ask_mirror(
@@ -117,6 +114,4 @@ def _ms(seconds: float | None) -> int | None:
 
 
 def _secrets(path: str | os.PathLike[str] | None) -> list[str]:
-    from p2pfs.client.mirror_credentials import read_secrets
-
     return [] if path is None else read_secrets(os.fspath(path))

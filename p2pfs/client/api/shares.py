@@ -1,7 +1,5 @@
 """Client methods for share links (docs/USING.md)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs import errors

@@ -1,11 +1,9 @@
 """Client methods that upload content."""
 
-from __future__ import annotations
-
 import os
 import warnings
 from collections.abc import Sequence
-from typing import IO, TYPE_CHECKING
+from typing import IO
 
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME
@@ -17,9 +15,11 @@ from p2pfs.formats.crypt import is_link
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.pins.verbs import Imported, StoreOptions
 from p2pfs.protocol.verbs import Progress
-
-if TYPE_CHECKING:
-    from p2pfs.client.upload.send import ReuseOptions
+lazy from p2pfs.client.upload import encrypt as upload_encrypt
+lazy from p2pfs.client.upload import send
+lazy from p2pfs.client.upload.encrypt import store_object
+lazy from p2pfs.client.upload.exclude import build_selection
+lazy from p2pfs.client.upload.send import ReuseOptions
 
 
 @checks_arguments
@@ -74,9 +74,6 @@ class StoreApi(BucketsApi):
         Raises NotFound, Refused (for a special file or one that changes while it is read), NoSpace, TooFewNodes and
         others.
         """
-        from p2pfs.client.upload import send
-        from p2pfs.client.upload.exclude import build_selection
-
         if preserve is None and isinstance(source, (str, os.PathLike)):
             preserve = self._secrets.settings.preserve
         selection = build_selection(source, exclude, exclude_from, one_file_system, strict, bool(preserve), dry_run)
@@ -93,8 +90,6 @@ class StoreApi(BucketsApi):
             return reports.end(self._store_object(source, name, options, encrypt, progress, reuse))
         key_source = self._secrets.key_source(encrypt)
         if key_source is not None:
-            from p2pfs.client.upload import encrypt as upload_encrypt
-
             _check_encrypted(reuse)
             stored = upload_encrypt.store(
                 self._calls, source, options, self._secrets, key_source, self._deadline(), progress, selection
@@ -112,8 +107,6 @@ class StoreApi(BucketsApi):
         self, source: str | os.PathLike[str] | IO[bytes], name: str, options: StoreOptions,
         encrypt: bool | str | None, progress: OnProgress | None, reuse: ReuseOptions,
     ) -> Stored:
-        from p2pfs.client.upload import send
-
         if self._secrets.key_source(encrypt) is not None:
             raise errors.UsageError("encrypted content cannot be an object: S3 clients could not read it")
         if options.keep is not None or options.expires_s is not None:
@@ -124,8 +117,6 @@ class StoreApi(BucketsApi):
         options = options._replace(name="", pinned=False)
         selection = FileSelection()
         if self._encrypts(name, options.chunker):
-            from p2pfs.client.upload.encrypt import store_object
-
             _check_encrypted(reuse)
             return store_object(self._calls, source, name, options, self._deadline(), progress, selection)
         reuse = reuse._replace(object_name=name)
@@ -139,8 +130,6 @@ class StoreApi(BucketsApi):
         progress: OnProgress | None = None, parity: str | None = None,
     ) -> Imported:
         """Import the blocks of a CARv1 and pin its roots. Raises Malformed, Corrupt and what `store` raises."""
-        from p2pfs.client.upload import send
-
         options = StoreOptions(name or "", replicas, parity)
         return send.import_car(self._calls, file, options, self._deadline(), progress)
 

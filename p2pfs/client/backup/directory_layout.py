@@ -7,8 +7,6 @@
     blocks/abc/abc...         one file per block, named by its hash
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

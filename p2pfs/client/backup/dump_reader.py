@@ -3,8 +3,6 @@
 Rows are buffered on disk, so memory use is bounded.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

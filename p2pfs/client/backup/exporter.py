@@ -1,7 +1,5 @@
 """Writes a backup: first the dump, then the blocks that are missing or damaged. The dump is renamed into place last."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

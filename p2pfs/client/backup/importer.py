@@ -1,7 +1,5 @@
 """Imports a backup into a cluster: sends rows in batches, and the blocks of rows whose content is incomplete there."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

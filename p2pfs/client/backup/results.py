@@ -1,7 +1,5 @@
 """Result types of exports, imports and conflict operations."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

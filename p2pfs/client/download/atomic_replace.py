@@ -4,8 +4,6 @@ As in `tree_writer`, paths are resolved one component at a time from the open ro
 symbolic link can escape it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

@@ -1,7 +1,5 @@
 """Compares stored content with other stored content or with a local path, for `diff`."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Callable, Iterable, Iterator

@@ -1,12 +1,9 @@
 """Reads and decrypts ranges, files and directory indexes from a node. Data is used only once it is authenticated."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.client.download.get_file import syncing_behind, write_at
@@ -21,10 +18,9 @@ from p2pfs.formats.crypt.encrypted_content import Decryption, EncryptedContent, 
 from p2pfs.formats.crypt.segments import HEADER_BYTES, SEGMENT_BYTES, Cipher, Segment
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.pins.verbs import OBJECTKEY, READ, ByRef, ReadRange
-
-if TYPE_CHECKING:
-    from p2pfs.client.download.matching_ranges import BlockRange
-    from p2pfs.formats.ipld.branch import BlockLoader
+lazy from p2pfs.client.download import matching_ranges
+lazy from p2pfs.client.download.matching_ranges import BlockRange
+lazy from p2pfs.formats.ipld.branch import BlockLoader
 
 SPOOL_BYTES = 1024 * 1024
 """Bytes of an encrypted index kept in memory. A larger one spills to an anonymous temporary file."""
@@ -75,8 +71,6 @@ def _decrypt_to(fd: int, job: Decryption, out: memoryview) -> memoryview:
 
 def block_ranges(calls: Calls, file: EncryptedContent, load: BlockLoader, deadline: Deadline) -> Iterator[BlockRange]:
     """Yield the ranges by which a local file can be compared with the plaintext: each must encrypt to its block."""
-    from p2pfs.client.download import matching_ranges  # only needed to compare and to resume
-
     leaves, read = matching_ranges.block_ranges(load, file.cid, file.stored_size), stored_reader(calls, file, deadline)
     for stream in file.streams():
         cipher = file.cipher(read, stream)
@@ -120,8 +114,6 @@ def _missing_ranges(
 ) -> Iterator[tuple[int, int]]:
     """Yield the ranges to fetch. An empty file still yields one range, which authenticates its size."""
     if os.fstat(fd).st_size and file.size:
-        from p2pfs.client.download import matching_ranges  # only needed to resume
-
         load = matching_ranges.loader(calls, deadline)
         yield from matching_ranges.missing_ranges(fd, block_ranges(calls, file, load, deadline), on_valid)
         return

@@ -1,7 +1,5 @@
 """Decides which local entries `get --update --delete` removes: only those that a store would have taken."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Collection

@@ -4,8 +4,6 @@ A directory of 100,000 entries has 30,000 shard blocks, and a source tree has th
 per block would be too slow.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import threading

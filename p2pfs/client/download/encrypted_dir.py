@@ -1,7 +1,5 @@
 """Downloads an encrypted directory, taking names and keys from its index and decrypting files before writing them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

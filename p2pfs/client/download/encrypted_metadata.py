@@ -1,7 +1,5 @@
 """Writes and reads the line-based metadata of an encrypted directory: its index and its attributes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import IO

@@ -1,7 +1,5 @@
 """The client side of EXPORT, which writes a CAR to a file."""
 
-from __future__ import annotations
-
 import io
 import os
 from typing import IO

@@ -4,8 +4,6 @@ A new file is as private as its source was. A replacement gets the owner, group,
 of the old one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,13 +1,11 @@
 """Implements `get`, which downloads a file, directory or symbolic link and publishes it atomically."""
 
-from __future__ import annotations
-
 import os
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.buckets.names import split_version
 from p2pfs.client import part_files
+from p2pfs.client.answers import Updated
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, parse_attrs, saving
 from p2pfs.client.download.get_file import symlink_target
 from p2pfs.client.download.get_options import GetOptions
@@ -19,9 +17,9 @@ from p2pfs.client.tally import Tally
 from p2pfs.formats.ipld.cid import begins_with_cid
 from p2pfs.local.origin import Origin
 from p2pfs.pins.verbs import RESOLVE, STAT, ByRef, Stat
-
-if TYPE_CHECKING:
-    from p2pfs.client.download.update_directory import Updated
+lazy from p2pfs.client.download import decrypt
+lazy from p2pfs.client.download.get_directory import DirDownload
+lazy from p2pfs.client.download.update_directory import DirUpdate, should_update
 
 
 def get(calls: Calls, ref: str, path: str | None, options: GetOptions, deadline: Deadline, tally: Tally) -> str:
@@ -30,8 +28,6 @@ def get(calls: Calls, ref: str, path: str | None, options: GetOptions, deadline:
     try:
         info, attrs = describe(calls, ref, deadline)
     except errors.Encrypted:
-        from p2pfs.client.download import decrypt
-
         encrypted, attrs = decrypt.find_object(calls, ref, deadline), NO_ATTRS
         info = Stat(encrypted.cid, "file", encrypted.size, 0, encrypted.size, None, None, None, [])
     _check_type(ref, info.type, options, is_encrypted=encrypted is not None)
@@ -81,12 +77,8 @@ def _get_directory(
 ) -> int:
     """Download a tree, resuming any earlier attempt. Return the number of files and symbolic links written."""
     # Imported late, because only directories need threads and queues.
-    from p2pfs.client.download.get_directory import DirDownload
-
     key = str(info.cid)
     if is_unfinished(target, key):
-        from p2pfs.client.download.update_directory import DirUpdate
-
         rest = DirUpdate(calls, deadline, tally, None)
         return rest.update(info.cid, target, key, origin, GetOptions(only_adds=True)).new
     part_files.check_target(target, "directory", force=False)
@@ -96,8 +88,6 @@ def _get_directory(
 
 def update(calls: Calls, ref: str, path: str | None, options: GetOptions, deadline: Deadline, tally: Tally) -> Updated:
     """Synchronize a local directory or file with a REF."""
-    from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
-
     # Avoid STAT, which walks the whole tree and takes a second per 100,000 files.
     try:
         root = calls.call(deadline, RESOLVE, ByRef(ref))

@@ -4,8 +4,6 @@ The staging directory is private (mode 0700), so other users cannot interfere wi
 entries in the stored directory itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os
@@ -14,7 +12,7 @@ import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import batched
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from p2pfs import errors
 from p2pfs.catalog.pins import MAX_COUNT
@@ -46,11 +44,9 @@ from p2pfs.formats.ipld.unixfs import TYPE_DIRECTORY, UnixFs
 from p2pfs.local.origin import Origin
 from p2pfs.pins.verbs import READS
 from p2pfs.protocol import block_batch, wire
-
-if TYPE_CHECKING:
-    from p2pfs.client.download.atomic_replace import Destination
-    from p2pfs.formats.crypt.directory_index import IndexRow
-    from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+lazy from p2pfs.client.download.atomic_replace import Destination
+lazy from p2pfs.formats.crypt.directory_index import IndexRow
+lazy from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 
 CONCURRENT_FETCHES = 4
 """Number of concurrent fetches, each over its own connection."""
@@ -85,18 +81,18 @@ class TreeBuilder(Protocol):
 
 
 class FileJob(NamedTuple):
-    """A file that is still to be fetched."""
+    """A file that is still to be fetched. The quoted types would otherwise be imported with this class."""
 
     fd: int
     cid: CID
     size: int | None
     """The size according to the directory."""
-    row: IndexRow | None = None
+    row: "IndexRow | None" = None  # noqa: UP037
     """The file's index row, if the directory is encrypted."""
     attrs: FileAttrs = NO_ATTRS
-    dest: Destination | None = None
+    dest: "Destination | None" = None  # noqa: UP037
     """The destination in an update. `fd` is then opened only if the file differs."""
-    encrypted: EncryptedContent | None = None
+    encrypted: "EncryptedContent | None" = None  # noqa: UP037
     """Set for an encrypted object. `size` is then that of the plaintext."""
     names: tuple[bytes, ...] = ()
     """The path components from the target to the file."""

@@ -1,7 +1,5 @@
 """Downloads a stored file into an open descriptor, on its own or as part of a directory."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
@@ -18,6 +16,7 @@ from p2pfs.formats.json_records import decode
 from p2pfs.pins.verbs import FETCH, READ, ByRef, ReadEnd, ReadRange, Stat
 from p2pfs.protocol import wire
 from p2pfs.protocol.verbs import Progress
+lazy from p2pfs.client.download import matching_ranges
 
 FLUSH_BYTES = 32 << 20
 """A download is synced in the background at this interval, so the final sync has little left to do."""
@@ -58,8 +57,6 @@ def find_gaps(calls: Calls, fd: int, cid: CID, size: int | None, deadline: Deadl
     if size is None or not os.fstat(fd).st_size:
         os.ftruncate(fd, 0)
         return Gaps(fd, cid, [(0, None)], 0)
-    from p2pfs.client.download import matching_ranges  # only needed to resume
-
     kept = 0
 
     def keep(count: int) -> None:

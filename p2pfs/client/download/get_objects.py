@@ -1,7 +1,5 @@
 """Downloads a folder of a bucket as a directory. Keys are untrusted, and those that cannot be paths are skipped."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -13,14 +11,14 @@ from p2pfs import errors
 from p2pfs.buckets.names import split_name
 from p2pfs.buckets.verbs import LISTOBJECTS, ListedObject, ObjectsRequest, ObjectVersion
 from p2pfs.client import part_files
-from p2pfs.client.answers import FetchedObjects
+from p2pfs.client.answers import FetchedObjects, Updated
 from p2pfs.client.download import decrypt
 from p2pfs.client.download.get_directory import DirDownload, FileJob, TreeBuilder
 from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.local_caches import content_tag
 from p2pfs.client.download.matching_ranges import BlockRange
 from p2pfs.client.download.partial_directory import is_unfinished
-from p2pfs.client.download.update_directory import DirUpdate, Updated, should_update
+from p2pfs.client.download.update_directory import DirUpdate, should_update
 from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.tally import Tally

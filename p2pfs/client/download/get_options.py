@@ -1,7 +1,5 @@
 """What the caller of a `get` allows, and what the notes of the stored version add to that."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple

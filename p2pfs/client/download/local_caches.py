@@ -3,8 +3,6 @@
 There is one file in the user's cache for each download directory and kind. Losing it only slows down the next update.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

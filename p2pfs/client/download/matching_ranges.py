@@ -1,7 +1,5 @@
 """Finds the ranges of a local file that already match a stored file, using block hashes instead of trusting a node."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Keeps an incomplete directory download: its hidden staging directory, and the entries that could not be fetched."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -10,6 +8,7 @@ from collections.abc import Iterator, Sequence
 
 from p2pfs import errors
 from p2pfs.client import part_files
+lazy from p2pfs.formats.ipld.directory import quote_name
 
 TREE = "tree"
 UNFINISHED = "unfinished"
@@ -105,8 +104,6 @@ class Missing:
         """If anything is missing, raise an error that names it. It is NotFound only if waiting cannot help."""
         if not self.entries:
             return
-        from p2pfs.formats.ipld.directory import quote_name  # slow to load, and a single file does not need it
-
         cause = min((error for _, error in self.entries), key=lambda it: not it.is_retryable)
         paths = [quote_name(b"/".join(names) or b".") for names in sorted(names for names, _ in self.entries)]
         error = type(cause)(f"{target} got everything but {listed(paths)}: {cause}")

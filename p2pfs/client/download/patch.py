@@ -3,8 +3,6 @@
 Nothing here is verified. The caller checks each leaf, as after an interruption, and fetches those that are wrong.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import batched
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Exposes a stored file as a seekable binary file object."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Callable, Iterator

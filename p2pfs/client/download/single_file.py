@@ -1,17 +1,15 @@
 """Gets or updates a single file that is not encrypted, and publishes it atomically."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.client import part_files
+from p2pfs.client.answers import Updated
 from p2pfs.client.download.file_attributes import FileAttrs, saving
 from p2pfs.client.download.get_file import fetch_into, fill_gaps, find_gaps
 from p2pfs.client.download.get_options import GetOptions
@@ -23,11 +21,12 @@ from p2pfs.local.node_files import is_of_node
 from p2pfs.local.origin import Origin
 from p2pfs.pins.verbs import Stat
 from p2pfs.protocol import wire
-
-if TYPE_CHECKING:
-    from p2pfs.client.download.reuse.old_version import OldVersion
-    from p2pfs.client.download.update_directory import Updated
-    from p2pfs.formats.ipld.branch import BlockLoader
+lazy from p2pfs.client.download import matching_ranges
+lazy from p2pfs.client.download.dir_blocks import RecentBlocks
+lazy from p2pfs.client.download.reuse import old_version
+lazy from p2pfs.client.download.reuse.old_version import OldVersion, Part, Rebuilder
+lazy from p2pfs.formats.ipld.branch import BlockLoader
+lazy from p2pfs.formats.ipld.tree_change import Change
 
 _READ_FLAGS = os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC
 
@@ -58,9 +57,6 @@ class SingleFile:
 
     def update(self, target: str, origin: Origin, options: GetOptions) -> Updated:
         """Replace `target` as `force` does, unless it has this content already."""
-        from p2pfs.client.download.update_directory import Updated
-        from p2pfs.formats.ipld.tree_change import Change
-
         part_files.check_target(target, "file", force=True)
         change: str | None = "changed" if os.path.lexists(target) else "added"
         with _open_target(target) as fd:
@@ -90,14 +86,9 @@ class SingleFile:
 
     @cached_property
     def _load(self) -> BlockLoader:
-        from p2pfs.client.download.dir_blocks import RecentBlocks
-
         return RecentBlocks(self.calls, self.deadline)
 
     def _compare(self, fd: int, stops_early: bool = False) -> OldVersion:
-        from p2pfs.client.download import matching_ranges
-        from p2pfs.client.download.reuse import old_version
-
         parts = matching_ranges.block_ranges(self._load, self.info.cid, self.info.size or 0)
         return old_version.compare(fd, parts, self.deadline.wait_s, stops_early)
 
@@ -105,8 +96,6 @@ class SingleFile:
         calls, cid, size, deadline, count = self.calls, self.info.cid, self.info.size, self.deadline, self.tally.add
         gaps = None
         if old is not None:
-            from p2pfs.client.download.reuse.old_version import Part, Rebuilder
-
             gaps = Rebuilder(calls, deadline, self._load).rebuild([Part(fd, cid, size, old)], count).get(fd)
         if calls.pool.is_local:
             fetch_into(calls, fd, cid, target, deadline, count)

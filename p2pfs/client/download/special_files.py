@@ -3,8 +3,6 @@
 These are written to in place.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

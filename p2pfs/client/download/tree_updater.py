@@ -1,7 +1,5 @@
 """Compares an existing local directory with a stored one, entry by entry, and applies the differences."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

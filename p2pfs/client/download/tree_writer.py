@@ -4,14 +4,13 @@ Every operation is relative to an open directory (`dir_fd`, O_NOFOLLOW, O_EXCL),
 can escape.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
 import stat
 from collections.abc import Iterable, Iterator
 from typing import Self
+lazy import shutil
 
 from p2pfs import errors
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, close_to_others
@@ -150,8 +149,6 @@ class TreeWriter:
 
     def remove(self, name: bytes) -> None:
         """Remove an entry of the current directory, with all that is in it. Raises OSError."""
-        import shutil  # slow to load, and rarely needed
-
         folder = self._fds[-1]
         st = os.stat(name, dir_fd=folder, follow_symlinks=False)
         self._inodes[-1].pop(st.st_ino, None)  # the next file may get this number

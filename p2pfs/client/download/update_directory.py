@@ -1,14 +1,12 @@
 """Implements `get --update`, which synchronizes a local directory with a stored one, fetching only differences."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
 
 from p2pfs import errors
+from p2pfs.client.answers import Updated
 from p2pfs.client.download import matching_ranges
 from p2pfs.client.download.atomic_replace import Destination
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
@@ -25,31 +23,9 @@ from p2pfs.formats.ipld import branch
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.dagpb import PBLink
 from p2pfs.formats.ipld.tree_change import Change
-from p2pfs.local.file_selection import SkippedEntry
 from p2pfs.local.node_files import check_not_of_node
 from p2pfs.local.origin import Origin
-
-if TYPE_CHECKING:
-    from p2pfs.client.download.reuse.moved_files import MovedFiles
-
-
-class Updated(NamedTuple):
-    """Counts of the files and symbolic links that an update handled, or would handle in a dry run."""
-
-    path: str
-    new: int
-    changed: int
-    same: int
-    deleted: int
-    kept: int
-    """Local-only entries that were left alone."""
-    changes: list[Change] | None = None
-    """In a dry run, what would be written and deleted, sorted by path."""
-    left_out: list[SkippedEntry] = []  # noqa: RUF012 - never changed in place
-    """The files of nodes, which were not touched, and what `delete` kept because it is not known to be deleted."""
-    fetched_bytes: int = 0
-    reused_bytes: int = 0
-    """The content that was on this machine already. Both are 0 in a dry run."""
+lazy from p2pfs.client.download.reuse.moved_files import MovedFiles
 
 
 def should_update(target: str, options: GetOptions) -> bool:
@@ -195,8 +171,6 @@ class DirUpdate(DirDownload):
             self.queue_file(job)
             return
         if self._moved is None:
-            from p2pfs.client.download.reuse.moved_files import MovedFiles  # SQLite is slow to load
-
             self._moved = MovedFiles(self._updater, self._load)
         self._moved.hold(job)
 

@@ -1,7 +1,5 @@
 """The messages of FUSE 7.28 that a read-only file system needs. Source: fuse(4), and Linux's `uapi/linux/fuse.h`."""
 
-from __future__ import annotations
-
 import enum
 from struct import Struct
 

@@ -1,7 +1,5 @@
 """Fetches, verifies and caches a mount's blocks: singly, in batches of small ones, or as the leaves of a range."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

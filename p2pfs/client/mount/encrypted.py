@@ -1,7 +1,5 @@
 """Shows encrypted files and directories as their plaintext. Keys and plaintext stay in this process and the kernel."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """Answers FUSE requests from a tree of nodes, and keeps the inodes that the kernel knows."""
 
-from __future__ import annotations
-
 import collections
 import hashlib
 import itertools

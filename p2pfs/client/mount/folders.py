@@ -1,7 +1,5 @@
 """Shows the names of pins and the keys of a bucket as folders, which change while they are mounted."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from p2pfs.buckets.names import is_utf8

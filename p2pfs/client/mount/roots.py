@@ -1,7 +1,5 @@
 """Finds the directory to mount: what a REF names, or a whole cluster as `pins/`, `buckets/`, `versions/` and `cid/`."""
 
-from __future__ import annotations
-
 import abc
 import contextlib
 import itertools

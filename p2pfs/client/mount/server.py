@@ -1,7 +1,5 @@
 """Mounts a file system and serves the kernel's requests, with a thread for each request that waits."""
 
-from __future__ import annotations
-
 import array
 import contextlib
 import errno

@@ -1,7 +1,5 @@
 """Shows stored files and UnixFS directories. Names, modes, times and content all come from verified blocks."""
 
-from __future__ import annotations
-
 import bisect
 from collections.abc import Iterator
 from functools import partial

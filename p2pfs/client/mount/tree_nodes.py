@@ -1,7 +1,5 @@
 """What a mount shows: files, directories and symbolic links, and their names."""
 
-from __future__ import annotations
-
 import abc
 import hashlib
 import re

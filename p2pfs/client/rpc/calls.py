@@ -1,7 +1,5 @@
 """Sends requests to the node over pooled connections, with deadlines and streaming responses."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 from collections.abc import Callable, Generator, Iterable, Iterator

@@ -1,13 +1,13 @@
 """The client's pool of connections to its node, and the choice of that node. Each serves one request at a time."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+lazy import logging
+lazy import ssl
 
 from p2pfs import errors
 from p2pfs.client.rpc.deadline import Deadline
@@ -17,13 +17,11 @@ from p2pfs.net.client_connection import Connection, connect, split_address
 from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol import wire
 from p2pfs.protocol.hello import HELLO, Greeting
-
-if TYPE_CHECKING:
-    import ssl
-
-    from p2pfs.client.rpc.failure_detection import Watchdog
-    from p2pfs.client.rpc.known_nodes import KnownNodes
-    from p2pfs.net.bulk_tls import BodyThreads
+lazy from p2pfs.client.rpc import known_nodes
+lazy from p2pfs.client.rpc.failure_detection import Watchdog, first_to_answer
+lazy from p2pfs.client.rpc.known_nodes import KnownNodes
+lazy from p2pfs.net.bulk_tls import BodyThreads
+lazy from p2pfs.net.tls import client_context_from_dir
 
 CONNECT_TIMEOUT_S = 10.0
 PROGRESS_TIMEOUT_S = 20.0
@@ -189,8 +187,6 @@ class Pool:
             )
         self._known: KnownNodes | None = None
         if failover and tls_dir is not None and not self.is_local:
-            from p2pfs.client.rpc import known_nodes  # a local command does not pay for these imports
-
             self._known = known_nodes.KnownNodes(named, tls_dir)
         self._handshake_s: dict[str, float] = {}
         self._is_closed = False
@@ -261,8 +257,6 @@ class Pool:
         """A request that cannot be repeated gains nothing by leaving a silent node, which may yet answer."""
         if route is not Route.REPEATABLE or not self.has_others:
             return contextlib.nullcontext()
-        from p2pfs.client.rpc.failure_detection import Watchdog
-
         self._watchdog = self._watchdog or Watchdog(lambda address: self._is_lost(address, Deadline(None), _Abort()))
         return self._watchdog.watching(pooled.connection, pooled.address)
 
@@ -308,8 +302,6 @@ class Pool:
             except (errors.Unreachable, errors.DeadlinePassed) as error:
                 error.add_note("this request is for one node, so no other was tried; choose one with --node")
                 raise
-        from p2pfs.client.rpc.failure_detection import first_to_answer
-
         current, losers = self._current, _Abort()
 
         def check(failures: dict[str, Exception]) -> None:
@@ -339,8 +331,6 @@ class Pool:
             self._current, idle, self._idle = to.address, self._idle, []
         for pooled in idle:
             pooled.close()
-        import logging  # it writes to standard error, unless the program has other plans
-
         logging.getLogger("p2pfs.client").warning("p2pfs: no node answers at %s; going on at %s", lost, to.address)
 
     def _open_at(self, address: str, deadline: Deadline, abort: _Abort, is_patient: bool = True) -> PooledConnection:
@@ -394,8 +384,6 @@ class Pool:
             return None
         # Import late, because importing `ssl` takes longer than a local command. Build a context for each connection,
         # because the certificate may have been replaced.
-        from p2pfs.net.tls import client_context_from_dir
-
         return client_context_from_dir(self._tls_dir)
 
     def close(self) -> None:

@@ -1,7 +1,5 @@
 """Limits the time of a client operation: by a total timeout if the caller sets one, and by an idle timeout."""
 
-from __future__ import annotations
-
 import time
 
 from p2pfs import errors

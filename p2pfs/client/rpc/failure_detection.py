@@ -3,8 +3,6 @@
 A working node may say nothing for a minute, so no short timeout tells it from a frozen one. A new connection does.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import queue

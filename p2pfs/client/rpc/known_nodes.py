@@ -1,7 +1,5 @@
 """The nodes that a remote client may use: those that the user has named, and the members that it has heard of."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os
@@ -12,6 +10,8 @@ from p2pfs import errors
 from p2pfs.client import user_cache
 from p2pfs.net.client_connection import Connection
 from p2pfs.protocol import wire
+lazy from p2pfs.admin.status_verbs import PEERS
+lazy from p2pfs.formats.placement import PART_TIME_ZONE
 
 REFRESH_S = 600.0
 """The members are asked for once in this time, however many commands run."""
@@ -58,9 +58,6 @@ class KnownNodes:
         """Ask the node at `address` for the members, if that is due. A failure may leave the connection broken."""
         if self._path is None or 0 <= time.time() - self._heard_at < REFRESH_S:
             return
-        from p2pfs.admin.status_verbs import PEERS
-        from p2pfs.formats.placement import PART_TIME_ZONE
-
         self._heard_at = time.time()
         try:
             peers = [row for part in connection.stream(PEERS.name) for row in wire.decode_rows(PEERS.part, part)]

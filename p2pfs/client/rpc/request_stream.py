@@ -5,8 +5,6 @@ send, while a source pipe is empty, and while the node accepts no data. In the l
 file), the client waits as long as the node reports progress.
 """
 
-from __future__ import annotations
-
 import contextlib
 import select
 import time

@@ -1,7 +1,5 @@
 """Continues a streaming response at another node, so that its reader gets each byte once."""
 
-from __future__ import annotations
-
 import contextlib
 import zlib
 from typing import Any

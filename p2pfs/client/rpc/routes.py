@@ -1,7 +1,5 @@
 """Says which requests may go to another node, and which may be sent again (docs/internals/FAILOVER.md)."""
 
-from __future__ import annotations
-
 import enum
 from types import TracebackType
 

@@ -1,7 +1,5 @@
 """Downloads from share links over HTTP, without a node. Every client loads this file, so it imports little."""
 
-from __future__ import annotations
-
 import re
 
 URL_PATTERN = r"(?i:(https?))://([^/?#\s]+)((?:/[^/?#\s]*)*?/share/[a-z2-7]{32,})(?:/([^?#]*))?(?:[?#].*)?"

@@ -1,7 +1,5 @@
 """Asks the server of a share link for many things at once. After a failure, only the rest is asked for again."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence

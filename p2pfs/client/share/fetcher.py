@@ -1,7 +1,5 @@
 """Fetches the content of shared files, and counts it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence

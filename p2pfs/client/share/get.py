@@ -1,7 +1,5 @@
 """Implements `get` for a share link: fills a hidden part, and then publishes it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads files and listings from the untrusted server of a share link, over one connection."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

@@ -3,8 +3,6 @@
 The pages are kept in the user's cache, so that the next update receives only those that have changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import io

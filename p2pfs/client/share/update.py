@@ -1,7 +1,5 @@
 """Implements `get --update` for a share link. The comparing and replacing is that of `download/tree_updater.py`."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os
@@ -11,13 +9,14 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.client import part_files
+from p2pfs.client.answers import Updated
 from p2pfs.client.download.atomic_replace import READ_FLAGS, Destination, PathParts, part_name
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.local_caches import HashCache
 from p2pfs.client.download.partial_directory import listed
 from p2pfs.client.download.tree_updater import TreeUpdater
-from p2pfs.client.download.update_directory import Updated, should_update
+from p2pfs.client.download.update_directory import should_update
 from p2pfs.client.part_files import closing_fd
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.share.fetcher import Fetcher, read_whole, write_whole

@@ -1,12 +1,12 @@
 """Reads local files that may change during a store, which either tolerates changes or, if strict, fails."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
 from typing import Any, Self
+
+lazy import xxhash
 
 from p2pfs import errors
 from p2pfs.client.rpc.request_stream import RequestStream
@@ -73,8 +73,6 @@ class Checksummed(Iterable[bytes]):
     """Passes chunks through and computes a checksum, which shows whether two passes read the same data."""
 
     def __init__(self, data: Iterable[bytes]) -> None:
-        import xxhash  # imported late, since few commands read files twice
-
         self._data = data
         self._hash = xxhash.xxh3_64()
 

@@ -3,8 +3,6 @@
 All questions of one step share a request, so the round trips follow the depth of the tree.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 from collections import ChainMap

@@ -1,7 +1,5 @@
 """Stores a file, stream or directory with client-side encryption. No plaintext leaves this process."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import tempfile
@@ -345,8 +343,6 @@ class FileEncryptor:
 
     def chunks(self, size: int) -> Iterator[memoryview]:
         """Yield the ciphertext of the first `size` bytes. Raises Unread if the file has shrunk."""
-        import tempfile
-
         self.size, self.checksums = size, [0] * sum(1 for _ in segments.segments(size))
         with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as digests:
             if self._secret is None:

@@ -1,7 +1,5 @@
 """Builds the file selection for a store from the caller's exclude patterns, which add to ignore files in the tree."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Iterator, Sequence
 

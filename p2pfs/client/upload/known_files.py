@@ -9,8 +9,6 @@ is not remembered if it had changed shortly before it was read. git has the same
 Each row has a checksum, so a damaged cache only costs time. There is one SQLite file for each path in the user's cache.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

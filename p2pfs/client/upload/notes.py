@@ -1,7 +1,5 @@
 """Sends the notes of a version after its content, if the node knows them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ A temporary database holds it, so memory grows neither with the tree nor with it
 directory are found by the hashes of their names, since a range of those is what a shard covers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import os

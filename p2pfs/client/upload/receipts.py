@@ -1,7 +1,5 @@
 """Combines the node's response to a store with what the client knows about skipped files."""
 
-from __future__ import annotations
-
 import os
 from typing import NamedTuple
 

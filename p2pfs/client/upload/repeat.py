@@ -1,7 +1,5 @@
 """Repeats an upload at another node, without committing it twice (docs/internals/FAILOVER.md)."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Iterator
 from typing import IO

@@ -1,7 +1,5 @@
 """Turns paths and streams into STORE and IMPORT requests."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import io
@@ -49,6 +47,7 @@ from p2pfs.pins.verbs import (
     StoreOptions,
 )
 from p2pfs.protocol import wire
+lazy from p2pfs.client.upload.send_changes import ChangeStore
 
 
 class ReuseOptions(NamedTuple):
@@ -105,8 +104,6 @@ def _store_path(
     options, previous = _prepare(calls, options, reuse, deadline, first.kind == "enter" or first.size > SMALL_BYTES)
     if previous is None:
         return send_scanned(calls, itertools.chain([first], events), options, deadline, progress, selection, size)
-    from p2pfs.client.upload.send_changes import ChangeStore  # slow to load, and a small file does not need it
-
     changes = ChangeStore(calls, deadline, options, selection, progress, reuse.on_compare, size)
     return changes.run(first, events, previous, reuse.rehash)
 

@@ -6,15 +6,12 @@ first compared. If what the plan relies on is gone by then, it is compared again
 The modules that compare are imported late: loading them takes a third as long as a whole store of a small file.
 """
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import itertools
 import math
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from p2pfs import errors
 from p2pfs.client.chunks import missing
@@ -31,9 +28,9 @@ from p2pfs.local.tree_walk import Event, opened, stat_attributes
 from p2pfs.pins.delta_verbs import Previous
 from p2pfs.pins.verbs import StoreOptions
 from p2pfs.protocol.verbs import Progress
-
-if TYPE_CHECKING:
-    from p2pfs.client.upload.plan import Plan
+lazy from p2pfs.client.upload.compare import Comparison
+lazy from p2pfs.client.upload.plan import Plan, Way
+lazy from p2pfs.client.upload.send_plan import PlanSender
 
 SAMPLED_EVENTS, MAX_SAMPLES = 1024, 16
 """Whether a source without a previous version is new is judged by so many samples of its first entries."""
@@ -72,8 +69,6 @@ class ChangeStore:
                     )
                     is_scanned = True
                     return stored
-                from p2pfs.client.upload.plan import Plan
-
                 # A local node takes a file in less time than hashing it and asking for it would need.
                 plan = Plan(hasher, known, self.selection, 0 if is_local else math.inf)
                 with _needing_space(), contextlib.closing(plan):
@@ -121,9 +116,6 @@ class ChangeStore:
         return count
 
     def _carry_out(self, plan: Plan, previous: CID | None, known: KnownFiles | None) -> Stored:
-        from p2pfs.client.upload.compare import Comparison
-        from p2pfs.client.upload.plan import Way
-
         skipped = len(self.selection.skipped)
         for is_deep in (False, True):
             plan.start_over(Way.UNDECIDED, None if is_deep else previous)
@@ -140,8 +132,6 @@ class ChangeStore:
         return self._send(plan, known)
 
     def _send(self, plan: Plan, known: KnownFiles | None) -> Stored:
-        from p2pfs.client.upload.send_plan import PlanSender
-
         options, selection = self.options, self.selection
         with open_store(self.calls, options, self.deadline, self.progress, selection, plan.size, known) as out:
             PlanSender(out, plan, selection).send()

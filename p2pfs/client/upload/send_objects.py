@@ -1,7 +1,5 @@
 """Stores each file of a directory as an object. Small files share requests, and a few requests run at once."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading
@@ -31,6 +29,7 @@ from p2pfs.local.tree_walk import Event, ReadFailed, is_unchanged, open_file, re
 from p2pfs.pins.verbs import StoreOptions
 from p2pfs.protocol import block_batch, object_batch, wire
 from p2pfs.protocol.verbs import Progress
+lazy from p2pfs.client.upload.encrypt import store_object
 
 CONCURRENT_REQUESTS = 4
 MAX_PENDING = 2 * CONCURRENT_REQUESTS
@@ -174,8 +173,6 @@ class ObjectsUpload:
         name = f"{SCHEME}{self._bucket}/{file.key}"
         try:
             if self._encrypts:
-                from p2pfs.client.upload.encrypt import store_object
-
                 stored = store_object(
                     self._calls, event, name, options, self._deadline, on_progress, selection, file.is_private
                 )

@@ -1,7 +1,5 @@
 """Turns a plan into the records of a STORE, which name what the cluster has and carry the rest."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 

@@ -1,12 +1,10 @@
 """Sends a local file, symbolic link or directory tree to the node, as it is scanned."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.client.rpc.calls import Calls, OnProgress
@@ -39,9 +37,7 @@ from p2pfs.local.tree_walk import (
 from p2pfs.pins.verbs import STORE, Receipt, StoreOptions
 from p2pfs.protocol import wire
 from p2pfs.transfers.verbs import FILE_RECORDS, StoreProgress
-
-if TYPE_CHECKING:
-    from p2pfs.client.upload.known_files import FileState, KnownFiles
+lazy from p2pfs.client.upload.known_files import FileState, KnownFiles
 
 
 class StoreStream(RequestStream[Receipt]):

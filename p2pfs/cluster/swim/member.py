@@ -5,8 +5,6 @@ order is SWIM's (Das, Gupta and Motivala, "SWIM: Scalable Weakly-consistent Infe
 Protocol", 2002, section 4.2), with ties broken by the row's content.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Annotated, Any, NamedTuple
 

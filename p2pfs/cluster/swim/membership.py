@@ -18,8 +18,6 @@ The driver owns the sockets and the clock. `now` is seconds on a monotonic clock
 - Exchange `snapshot()` with the member that `next_sync()` occasionally returns. Both sides `merge`.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable, Iterable

@@ -1,7 +1,5 @@
 """The probe order: each member once per round, in random order (SWIM, section 4.3)."""
 
-from __future__ import annotations
-
 from collections.abc import MutableSequence, Sequence
 from typing import Any, Protocol
 

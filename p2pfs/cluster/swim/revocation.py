@@ -5,8 +5,6 @@ one list as soon as they reconnect. The list is bounded. When it is full it reje
 evict one. CRLs or OCSP would need an issuer that is always available.
 """
 
-from __future__ import annotations
-
 import heapq
 import re
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ sections IV-A (local health multiplier) and IV-B (suspicion). Times are seconds 
 caller.
 """
 
-from __future__ import annotations
-
 import math
 
 MAX_LOCAL_HEALTH = 8

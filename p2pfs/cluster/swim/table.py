@@ -3,8 +3,6 @@
 The protocol itself, including probing and gossip, is in `cluster/swim/membership.py`.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import NamedTuple

@@ -5,8 +5,6 @@ and probing would use it. It goes on this bounded list instead, and the driver t
 its id.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.cluster.swim.member import Member

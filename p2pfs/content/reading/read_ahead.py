@@ -1,7 +1,5 @@
 """Decides how far ahead of its consumer a read in order fetches blocks."""
 
-from __future__ import annotations
-
 import time
 
 from p2pfs.content.reading.runs import RUN_BLOCKS

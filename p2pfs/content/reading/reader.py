@@ -4,8 +4,6 @@ Blocks are prefetched in runs. An in-order reader never waits for buffers while 
 share a pool without deadlock.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ That is only the quick way. A block that it misses, for whatever reason, is read
 and reports the error.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

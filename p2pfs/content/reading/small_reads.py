@@ -3,8 +3,6 @@
 There is deliberately no verb for a whole directory: its reader would have to spool the data between small files.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable
 

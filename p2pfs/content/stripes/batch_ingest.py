@@ -1,7 +1,5 @@
 """Stores several contents of one leaf each, for records of their own. They share jobs, requests and syncs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, Unpack
 

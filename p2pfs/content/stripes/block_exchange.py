@@ -1,7 +1,5 @@
 """Finds, reads and writes the blocks of stripes on any member, including this node."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

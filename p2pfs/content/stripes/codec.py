@@ -1,7 +1,5 @@
 """Computes parity blocks and rebuilds lost blocks. Everything here runs in native threads."""
 
-from __future__ import annotations
-
 import ctypes
 import threading
 from collections.abc import Mapping, Sequence

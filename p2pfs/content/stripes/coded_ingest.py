@@ -1,7 +1,5 @@
 """The write path with parity: large leaves form stripes, and all other blocks get replicas as usual."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

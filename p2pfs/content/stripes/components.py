@@ -1,7 +1,5 @@
 """Bundles the components for erasure-coded content."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from pathlib import Path

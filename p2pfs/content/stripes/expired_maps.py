@@ -7,8 +7,6 @@ After a loss of metadata, a record from before a conversion can come back. Its l
 record or tombstone names their map.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

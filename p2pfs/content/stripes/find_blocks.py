@@ -1,7 +1,5 @@
 """Finds out which members have the blocks of a root, and whether those that none has can be rebuilt."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence, Set
 from itertools import islice
 

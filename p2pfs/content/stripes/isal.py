@@ -1,7 +1,5 @@
 """Loads Intel's ISA-L, which multiplies blocks with SIMD instructions and without the GIL."""
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import importlib.util

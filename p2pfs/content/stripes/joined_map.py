@@ -1,7 +1,5 @@
 """Joins the stripe maps of stored files for a root that contains them, without reading or moving their leaves."""
 
-from __future__ import annotations
-
 from p2pfs.content.ingest import Ingest
 from p2pfs.formats.ipld.balanced import Block
 from p2pfs.formats.ipld.cid import CID

@@ -5,8 +5,6 @@ Nothing here yields, because several greenlets add leaves: two of them could oth
 an open stripe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 

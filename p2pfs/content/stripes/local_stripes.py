@@ -3,8 +3,6 @@
 A cut leaf can be read only by its stripe, and clients read what they have just written, through any node.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Keeps the index of stripes equal to the stripe maps in the live set, which the audit passes in shard by shard."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ So a leaf has a single copy until its stripe is written, and the store must not 
 `coded_ingest.StripeJudge` then says whether the stripe is durable.
 """
 
-from __future__ import annotations
-
 import collections
 import functools
 from collections.abc import Callable, Sequence

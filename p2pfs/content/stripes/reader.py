@@ -1,7 +1,5 @@
 """Reads a block of a stripe from the member where it belongs, or else rebuilds it."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """Rebuilds blocks of a stripe from any k others."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import logging

@@ -9,8 +9,6 @@ nothing: it also lists the stripes of removed content, which may be collected at
 would send no leaf of a file that was removed yesterday, and pin blocks that are gone.
 """
 
-from __future__ import annotations
-
 import collections
 import functools
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Serializes changes to each block, and lets readers detect concurrent changes without locking."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterable, Iterator

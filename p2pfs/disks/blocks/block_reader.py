@@ -1,7 +1,5 @@
 """Reads and verifies the block files of one disk, and quarantines the corrupt ones."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -3,8 +3,6 @@
 A file is durable after four steps: write, fsync of the file, rename, fsync of the directory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

@@ -3,8 +3,6 @@
 Functions raise only OSError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import resource

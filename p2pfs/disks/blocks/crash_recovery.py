@@ -1,7 +1,5 @@
 """Recovers the blocks that a crash left in the `incoming` or the write-ahead log of an earlier version."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

@@ -5,8 +5,6 @@ and rarely read. Direct I/O only pays off with physically contiguous buffers: a 
 two to six times as long on a virtual disk.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

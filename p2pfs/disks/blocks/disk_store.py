@@ -6,8 +6,6 @@ Files and packs are the true state, and the index is a cache. Of a block that ha
 Changes to one block are serialized (`block_locks`) and do not delay other blocks.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

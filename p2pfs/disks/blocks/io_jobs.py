@@ -4,8 +4,6 @@ Each job does all the work for a block between two greenlet switches, with the G
 belong to the caller.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

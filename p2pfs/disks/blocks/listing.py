@@ -1,7 +1,5 @@
 """Lists the blocks on a disk, and corrects the block index wherever the disk differs from it."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

@@ -1,7 +1,5 @@
 """Checks that the data directory is still on the disk that the node started with, and that the disk is writable."""
 
-from __future__ import annotations
-
 import errno
 import os
 import tempfile

@@ -1,7 +1,5 @@
 """Moves corrupt replicas out of the block store and keeps them for inspection."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

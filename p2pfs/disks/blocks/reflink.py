@@ -3,8 +3,6 @@
 Shared ranges are copy-on-write: a later change to one file does not affect the other.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

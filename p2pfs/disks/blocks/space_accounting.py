@@ -5,8 +5,6 @@ the space to leave free on the file system. Free inodes are checked too. Other w
 use up space between the check and the write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

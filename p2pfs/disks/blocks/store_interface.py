@@ -7,8 +7,6 @@ Calls block and come from many native threads at once. Each call does all the wo
 caller one thread job. Buffers belong to the caller and are not retained after the call.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple, Protocol
 

@@ -7,8 +7,6 @@ The results also rest on indexes in other files, which a crash may set back. A *
 index that knows a stamp has every entry that it had when it gave it out, except in the shards that it names.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sqlite3

@@ -6,8 +6,6 @@ its file or record. No method raises: after any error the index is dropped, and 
 It can also hold leases (`blocks/block_writer.py`). Whenever some may have been lost, all blocks count as renewed then.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import logging

@@ -1,7 +1,5 @@
 """Remembers which blocks a worker has to look at, so that one write does not cost a pass over its shard."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from p2pfs.formats.ipld.multihash import Multihash, shard_of

@@ -1,7 +1,5 @@
 """What the disks and repair tell each other of a block: the redundancy that it needs, or that a copy is surplus."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable
 from typing import NamedTuple

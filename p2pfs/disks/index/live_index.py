@@ -4,8 +4,6 @@ The index is a cache, and garbage collection never deletes on its word. Each sha
 the shard verifies. After any error the index removes itself, and the next walk rebuilds it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

@@ -8,8 +8,6 @@ with a 64-byte digest have longer records and 256 buffers and files of their own
 Nothing is synced. The files of an earlier table are removed, unless the caller has their lengths and checksums.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

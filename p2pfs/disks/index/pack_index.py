@@ -1,7 +1,5 @@
 """The part of the block index that says where the packed blocks are."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from p2pfs.disks.age_clock import stamp_ns

@@ -3,8 +3,6 @@
 Reads depend on these rows, so each has a checksum. Functions raise ValueError for one that fails it.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import struct
 from typing import NamedTuple

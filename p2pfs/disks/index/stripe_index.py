@@ -4,8 +4,6 @@ It is derived from the stripe maps in the live set. Its file is used after a res
 it, and is verified before a removal relies on it. If the file cannot be written, the index starts again in memory.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import itertools

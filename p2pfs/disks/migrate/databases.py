@@ -1,8 +1,6 @@
 """Brings the SQLite files of earlier releases to today's tables, in the caller's transaction."""
 
 # ruff: noqa: S608  SQL is built only from constants.
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Mapping
 

@@ -3,8 +3,6 @@
 Each was then renamed into its shard without a further sync, so a crash may have left an acknowledged block there.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Reads the write-ahead log that a crash of version 0.8 or older may have left. Nothing writes one any more."""
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Appends blocks to the open pack of a disk. Writers that arrive during a sync share the next one."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import errno

@@ -8,8 +8,6 @@ That reverses the order of the steps, which would cost large files a seek for ea
 the records of such a disk are first moved in their order.
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import logging

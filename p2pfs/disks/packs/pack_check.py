@@ -1,7 +1,5 @@
 """Reads packs from the device, and makes the index agree with them: after a crash, after damage, and for the scrub."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

@@ -3,8 +3,6 @@
 No file stays open: a descriptor would keep serving a pack that was deleted, and would prevent an unmount.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -4,8 +4,6 @@ A record needs no checksum, because it has the hash of its block. After damage, 
 number. It names its own offset, so that a stored copy of a pack is not taken for records.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The packed blocks of one disk, as `DiskStore` uses them."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

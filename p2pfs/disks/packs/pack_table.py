@@ -3,8 +3,6 @@
 It is a record that is marked as removed from the start, so whoever reads the records in order passes over it.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Container, Sequence
 from typing import NamedTuple

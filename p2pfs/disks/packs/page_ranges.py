@@ -4,8 +4,6 @@ Direct I/O moves whole pages between aligned addresses. A large block in an alig
 goes through a scratch buffer: headers, small blocks, and the end of each large one.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import mmap

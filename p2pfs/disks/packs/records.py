@@ -1,7 +1,5 @@
 """Reads and removes single records, and keeps their index entries true. The pack always has the last word."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import logging

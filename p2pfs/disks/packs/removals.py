@@ -6,8 +6,6 @@ its block, which a writer would take for the block; or a record that its table d
 So a table may lack marks. A pack gets a stamp when it is known to lack none, and only then may stand for its records.
 """
 
-from __future__ import annotations
-
 import array
 import logging
 import threading

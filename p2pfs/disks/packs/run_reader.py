@@ -1,7 +1,5 @@
 """Reads blocks that are not small straight into their buffers. Neighbours in a pack share one request to the disk."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple

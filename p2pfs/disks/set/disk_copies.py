@@ -3,8 +3,6 @@
 A job on a disk may go on after the caller has stopped waiting, so it never uses the caller's buffer.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

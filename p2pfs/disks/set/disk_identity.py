@@ -1,7 +1,5 @@
 """A listed directory, held open, and the rules that decide which disk it is or whether it may become one."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import logging

@@ -1,7 +1,5 @@
 """Runs the I/O of one disk in that disk's own threads, so that a disk that hangs delays no other."""
 
-from __future__ import annotations
-
 import collections
 import math
 import threading

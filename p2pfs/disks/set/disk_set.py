@@ -1,7 +1,5 @@
 """The disks of a node: follows the configuration, ranks the disks for each shard, and reports their states."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

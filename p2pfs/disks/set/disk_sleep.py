@@ -1,7 +1,5 @@
 """Decides when a node leaves its disks alone, so that they can spin down (docs/internals/RUNTIME.md#sleeping-disks)."""
 
-from __future__ import annotations
-
 import datetime
 import math
 import time

@@ -1,7 +1,5 @@
 """Remembers which disks are failing although they work: they have damaged blocks, or their drives predict failure."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

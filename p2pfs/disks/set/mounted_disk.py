@@ -1,7 +1,5 @@
 """One disk of a node: finds what is mounted at its directory, opens it, watches it, and runs the calls to it."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

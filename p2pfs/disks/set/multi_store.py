@@ -4,8 +4,6 @@ A block is looked for where the indexes list it and where it belongs, and its fi
 is a set of one disk. Reads, writes and removals then go straight to it, since there is none to choose (`DiskSet.sole`).
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import logging

@@ -3,8 +3,6 @@
 The new copies then lie in the same order. A walk only saves seeks, so it skips whatever fails.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import batched

@@ -1,7 +1,5 @@
 """Copies replicas to the disks of this node on which they belong, and proposes to remove them from the others."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

@@ -4,8 +4,6 @@ The list tells a known disk that is not mounted from a new directory. It is kept
 all copies are merged, so a lost or outdated one does no harm.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

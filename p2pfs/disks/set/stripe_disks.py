@@ -6,8 +6,6 @@ matters afterwards: a block that is on one of them stays there. So the groups th
 in the same order, which gives some disks their leaves and others their parity. A read then has no parity to pass over.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import functools

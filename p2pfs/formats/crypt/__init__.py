@@ -9,8 +9,6 @@
     attributes  the modes and times of an encrypted directory
 """
 
-from __future__ import annotations
-
 import re
 
 SCHEME = "p2pfs:"

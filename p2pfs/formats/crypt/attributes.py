@@ -7,8 +7,6 @@ MODE is null for a symbolic link. The stream is encrypted like any file, with a 
 that do not know it ignore it.
 """
 
-from __future__ import annotations
-
 import json
 from array import array
 from collections.abc import Iterable, Iterator

@@ -9,14 +9,14 @@
 The root itself has no line. Names are UTF-8. Non-UTF-8 bytes in a link target are encoded as lone surrogates.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import contextlib
 import json
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Literal, NamedTuple
+
+lazy from Crypto.Cipher import AES
 
 from p2pfs import errors
 from p2pfs.formats.crypt.segments import KEY_BYTES, Cipher
@@ -46,15 +46,11 @@ class IndexCipher(Cipher):
         super().__init__(key, header, CONTEXT)
 
     def _encrypt(self, nonce: bytes, plaintext: bytes | memoryview, out: memoryview) -> bytes:
-        from Crypto.Cipher import AES  # imported lazily: only directories need it
-
         cipher = AES.new(self._key, AES.MODE_GCM, nonce=nonce)
         cipher.encrypt(plaintext, output=out[: len(plaintext)])
         return cipher.digest()
 
     def _decrypt(self, nonce: bytes, ciphertext: memoryview, tag: bytes, out: memoryview) -> bool:
-        from Crypto.Cipher import AES
-
         cipher = AES.new(self._key, AES.MODE_GCM, nonce=nonce)
         cipher.decrypt(ciphertext, output=out[: len(ciphertext)])
         with contextlib.suppress(ValueError):

@@ -3,8 +3,6 @@
 The caller supplies the ciphertext and runs the jobs, so the node, the gateway and the client share this reader.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@
     BASE64                                              the ciphertext with its tag
 """
 
-from __future__ import annotations
-
 import base64
 import os
 import re

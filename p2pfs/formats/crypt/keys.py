@@ -1,8 +1,9 @@
 """Derives the key of an encrypted root from a key file, a passphrase or the content. Each root gets its own key."""
 
-from __future__ import annotations
-
 import re
+
+lazy from Crypto.Hash import SHA256
+lazy from Crypto.Protocol.KDF import HKDF, scrypt
 
 from p2pfs import errors
 from p2pfs.formats.crypt.segments import HEADER_BYTES, KEY_BYTES, hkdf, new_header
@@ -33,9 +34,6 @@ def parse_key_file(data: bytes) -> bytes:
 
 def key_from_file(secret: bytes, salt: bytes) -> bytes:
     """Derive a root's key from a key file's secret and the root's salt with HKDF-SHA256 (RFC 5869)."""
-    from Crypto.Hash import SHA256  # imported lazily: slower to load than a plain command to start
-    from Crypto.Protocol.KDF import HKDF
-
     return HKDF(secret, KEY_BYTES, salt, SHA256, context=_KEY_FILE_INFO)
 
 
@@ -45,8 +43,6 @@ def key_from_passphrase(passphrase: bytes, salt: bytes, log_n: int) -> bytes:
         raise errors.UsageError(f"scrypt with 2^{log_n} blocks; {MIN_SCRYPT_LOG_N} to {MAX_SCRYPT_LOG_N} are valid")
     if not passphrase:
         raise errors.UsageError("an empty passphrase protects nothing")
-    from Crypto.Protocol.KDF import scrypt
-
     return scrypt(passphrase, salt, KEY_BYTES, N=1 << log_n, r=SCRYPT_R, p=1)
 
 

@@ -7,8 +7,6 @@
 KEY (32 bytes) and SALT (16 bytes) are base64url without padding. A node may see only the part before the `#`.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import re

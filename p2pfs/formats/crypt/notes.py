@@ -1,7 +1,5 @@
 """Encrypts the notes of an encrypted version, which name its files: a nonce, then AES-256-GCM under a derived key."""
 
-from __future__ import annotations
-
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 

@@ -5,8 +5,6 @@ cannot be stripped, each part's salt begins with a marker and the upload's rando
 decrypt with another salt, and remains an ordinary stream for readers that know nothing of this.
 """
 
-from __future__ import annotations
-
 import hmac
 import os
 import re

@@ -11,8 +11,6 @@ all detected. Each segment is one leaf, so a range read needs only the header an
 Source: developers.google.com/tink/streaming-aead/aes_gcm_hkdf_streaming; tests/vectors/crypt holds Tink's own output.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import NamedTuple

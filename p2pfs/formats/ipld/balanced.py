@@ -7,8 +7,6 @@ A file with a mode and mtime stores them in its root and keeps the same leaves, 
 up to INLINE_BYTES is stored inline in the root, as Kubo does for any single-leaf file; larger content is linked.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.formats.ipld import dagpb, unixfs

@@ -3,8 +3,6 @@
 Invalid data raises Malformed, with a message that starts with the block's CID.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from p2pfs import errors

@@ -5,8 +5,6 @@ little dag-cbor that this needs is implemented here. Every block is verified whe
 duplicates and any number of roots are accepted. CARv2 is rejected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 
 from p2pfs import errors

@@ -5,8 +5,6 @@ sha2-256 multihash, written in base58 ("Qm..."), and implies dag-pb. Only canoni
 varints, the correct digest length, and no leftover bits.
 """
 
-from __future__ import annotations
-
 import binascii
 import functools
 import re

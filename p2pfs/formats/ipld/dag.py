@@ -5,8 +5,6 @@ before use. `formats/ipld/branch.py` checks single blocks; this module checks th
 data raises Malformed.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple

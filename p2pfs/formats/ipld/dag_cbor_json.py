@@ -3,8 +3,6 @@
 A link is `{"/": "CID"}` in dag-json, and tag 42 with a zero byte and the binary CID in dag-cbor.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gc
 import json

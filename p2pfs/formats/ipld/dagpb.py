@@ -5,8 +5,6 @@ first. The encoder matches Kubo byte for byte: name and tsize are written even w
 never re-encoded.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ A directory is one block whose links are its entries, sorted bytewise by name. A
 a HAMT. That decision depends only on names, CIDs and tsizes, not on the order of the input.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 from operator import itemgetter

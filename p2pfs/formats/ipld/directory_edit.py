@@ -1,7 +1,5 @@
 """Builds a changed copy of a directory tree, which shares everything that did not change."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -6,8 +6,6 @@ entry's name; a bucket with more is a link named "%02X" to a shard one level dee
 entries, so it is built in one pass over them in the order of their hashes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from itertools import chain, groupby

@@ -8,10 +8,10 @@
 | `fastcdc-256KiB` | content-defined, smaller | 1024 | as for `fixed-1MiB` | no other tool, but all can read it |
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Literal, NamedTuple
+
+lazy from pyfastcdc import FastCDC
 
 from p2pfs import errors
 from p2pfs.formats.ipld.multihash import HASHES, SHA2_256, Buffer
@@ -93,8 +93,6 @@ class Chunker:
         self._fastcdc = None
         if not profile.is_fixed:
             # Imported lazily, since nearly all users chunk at fixed sizes.
-            from pyfastcdc import FastCDC
-
             self._fastcdc = FastCDC(
                 profile.chunk_bytes, min_size=profile.min_leaf_bytes, max_size=profile.max_leaf_bytes,
                 normalized_chunking=NORMALIZATION, seed=SEED,

@@ -5,8 +5,6 @@ in the lanes of a vector register, and needs x86 with AVX2. Both are compiled wh
 is available.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import struct

@@ -8,8 +8,6 @@ Blocks on disk are keyed by multihash rather than CID, since the codec and CID v
 bytes.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The result of `tree_diff.py`. Every client imports it, and few need the parsers of trees."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Compares two UnixFS trees. A directory, shard or leaf that has the same CID in both is never loaded."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The encoder matches Kubo byte for byte: fields are in numeric order, blocksizes 
 omitted. The decoder also accepts packed blocksizes and skips unknown fields, as Go's protobuf readers do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

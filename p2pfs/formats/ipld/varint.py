@@ -6,8 +6,6 @@
 Both decoders raise only Malformed, whatever the input.
 """
 
-from __future__ import annotations
-
 from p2pfs import errors
 
 MAX_BYTES = 9

@@ -4,8 +4,6 @@ Each piece begins with the leaf's hash and its position. So no two pieces are eq
 is in two stripes.
 """
 
-from __future__ import annotations
-
 from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.redundancy import Redundancy
 

@@ -4,8 +4,6 @@ Encoding and decoding both reduce to one operation on bytes, `multiply_add`. Eve
 invertible, so any k blocks suffice; that does not hold for ISA-L's Vandermonde matrix.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 from collections.abc import Sequence

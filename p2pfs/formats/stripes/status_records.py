@@ -1,7 +1,5 @@
 """What nodes tell each other and their clients about content with parity (docs/internals/PARITY.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Annotated, NamedTuple
 

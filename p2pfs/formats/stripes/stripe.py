@@ -1,7 +1,5 @@
 """A stripe: up to k data blocks and the m parity blocks computed from them."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.formats.ipld.multihash import Multihash, shard_of

@@ -3,8 +3,6 @@
 See docs/internals/STORE.md.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Describes a bucket's usage and settings for the API."""
 
-from __future__ import annotations
-
 import json
 from typing import Any, Literal, NamedTuple
 

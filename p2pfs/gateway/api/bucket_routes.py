@@ -1,7 +1,5 @@
 """The API's routes for buckets and their settings. They write the same rows as S3, by the same rules."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Literal, NamedTuple
 

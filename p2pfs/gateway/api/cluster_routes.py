@@ -1,7 +1,5 @@
 """The API's routes for the cluster: its health, its members and disks, and their maintenance."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The API's routes for pins and their content."""
 
-from __future__ import annotations
-
 from collections import Counter
 from operator import attrgetter
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Matches an API request to a route, calls its handler and turns the result into a response."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from typing import Any

@@ -1,7 +1,5 @@
 """The routes that present pins, stored directories and buckets as one tree of folders and files."""
 
-from __future__ import annotations
-
 import gzip
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """The API's routes for S3 access keys."""
 
-from __future__ import annotations
-
 import shlex
 from functools import partial
 from typing import Literal, NamedTuple

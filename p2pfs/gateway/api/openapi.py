@@ -1,7 +1,5 @@
 """Renders the route table as an OpenAPI 3.1 document and as a self-contained HTML page."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import html

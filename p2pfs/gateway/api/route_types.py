@@ -1,7 +1,5 @@
 """The types that make up the API's route table, and how a route's parameters and JSON body are parsed."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The API's routes for share links. The node decides by the caller's token whose links it shows."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.client.api.shares import DEFAULT_EXPIRES_S, RevokedShare

@@ -3,8 +3,6 @@
 `buckets/transactions.py` computes each write from the rows that are read here. It is recomputed if they changed.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Deletes many keys and versions of a bucket in few transactions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 

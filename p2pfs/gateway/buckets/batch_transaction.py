@@ -4,8 +4,6 @@ A `BatchTransaction` stands in for the ledger client. It caches the rows that ar
 reads see. It commits only if every row that was looked up is unchanged.
 """
 
-from __future__ import annotations
-
 import functools
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

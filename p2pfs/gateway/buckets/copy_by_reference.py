@@ -1,7 +1,5 @@
 """Lets a copy of an object refer to the content of its source, for S3 and the HTTP API alike."""
 
-from __future__ import annotations
-
 from p2pfs.buckets.rows import Object
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.redundancy import Coding, shared_coding

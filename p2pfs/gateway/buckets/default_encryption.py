@@ -1,7 +1,5 @@
 """Stores a bucket's default encryption, whose fields `buckets/encryption.py` lists."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from p2pfs.buckets.master_keys.wrapping import DEFAULT_KEY

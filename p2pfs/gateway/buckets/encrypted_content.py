@@ -5,8 +5,6 @@ Nodes store the same as for `p2pfs-cli store --encrypt`: each part of an object 
 threads.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Generator
 

@@ -1,7 +1,5 @@
 """The HTTP validators and headers that describe a version of an object."""
 
-from __future__ import annotations
-
 import functools
 from datetime import UTC, datetime
 

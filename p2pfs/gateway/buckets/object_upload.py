@@ -4,8 +4,6 @@ Callers see one way to write. Below it, a body of one leaf waits for its commit 
 the node reads a plain body from the client's socket, and anything else is streamed to it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

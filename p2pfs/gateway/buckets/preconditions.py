@@ -1,7 +1,5 @@
 """Evaluates the preconditions of S3 reads, writes and deletes, such as `If-Match` (RFC 9110, section 13)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import NamedTuple

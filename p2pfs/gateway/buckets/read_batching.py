@@ -1,7 +1,5 @@
 """Batches concurrent reads of objects, so that many S3 requests share one request to the node."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 

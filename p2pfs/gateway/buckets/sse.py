@@ -5,8 +5,6 @@ holds wrapped by a master key of the cluster (`buckets/encryption.py`).
 The two differ only in who names the master key.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import json

@@ -4,8 +4,6 @@ The ETag is computed over the ciphertext and no plaintext checksum is stored, be
 a file confirm that it is here. Until an upload is completed, the checksums of its parts are stored encrypted.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Loads blocks of directories and DAGs, with an LRU cache for DAG traversal and batched reads of small blocks."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 from collections.abc import Callable, Iterable, Iterator

@@ -1,7 +1,5 @@
 """The node client that handlers of the HTTP gateway get: it knows the request's caller, and what that may do."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 

@@ -1,7 +1,5 @@
 """Turns access keys, sessions and tokens into principals. The node's answers are cached under leases."""
 
-from __future__ import annotations
-
 import logging
 import secrets
 import time

@@ -1,7 +1,5 @@
 """Maps the exception classes of `errors.py` to HTTP responses. An unlisted class gets the status of its parent."""
 
-from __future__ import annotations
-
 import json
 import re
 

@@ -1,7 +1,5 @@
 """Formats file names for headers and HTML pages, and detects a file's content type from its name or first bytes."""
 
-from __future__ import annotations
-
 import codecs
 import json
 import mimetypes

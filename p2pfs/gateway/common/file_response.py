@@ -1,7 +1,5 @@
 """Builds responses with the bytes of a file or block, either whole or as byte ranges."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import secrets

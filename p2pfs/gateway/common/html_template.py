@@ -1,7 +1,5 @@
 """The HTML template and style of generated pages: listings, share links and errors."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 from html import escape

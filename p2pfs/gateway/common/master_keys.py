@@ -1,7 +1,5 @@
 """Wraps and unwraps the keys of objects in the gateway, with master keys that it gets from the node and caches."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

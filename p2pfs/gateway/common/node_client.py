@@ -1,7 +1,5 @@
 """The gateway's client for the node's control socket, whose larger parts are in `node_api/`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import NamedTuple

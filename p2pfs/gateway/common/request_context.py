@@ -1,7 +1,5 @@
 """The per-request context that handlers receive: the request, the caller and the node client."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from urllib.parse import unquote_to_bytes

@@ -1,7 +1,5 @@
 """The settings that a node sends to its gateway processes, as a line of JSON at their start and after each change."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NotRequired, TypedDict
 

@@ -1,7 +1,5 @@
 """What the gateway processes of one node share, so that clients see them as one."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import mmap

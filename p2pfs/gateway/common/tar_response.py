@@ -1,7 +1,5 @@
 """Streams a file or a directory tree as a tar archive, for `?format=tar` and for downloads of folders."""
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import Iterator
 from functools import partial

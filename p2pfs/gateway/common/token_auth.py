@@ -3,8 +3,6 @@
 The cookie's `SameSite` does not tell ports or sibling host names apart, and a bucket's website may be under either.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import ipaddress

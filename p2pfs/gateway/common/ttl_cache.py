@@ -1,7 +1,5 @@
 """A short-lived cache of the node's responses that coalesces concurrent requests for the same key."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import time

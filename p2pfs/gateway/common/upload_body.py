@@ -1,7 +1,5 @@
 """Streams an upload's request body, verifies its digest, and evaluates preconditions on the target name."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import contextlib

@@ -1,7 +1,5 @@
 """Deletes a selection, or tells what that would lose. A request handles a bounded number of files."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from functools import cache

@@ -1,7 +1,5 @@
 """Serves a file for a preview or a download, and streams a selection as one tar archive in constant memory."""
 
-from __future__ import annotations
-
 import re
 import tarfile
 from collections.abc import Callable, Iterator, Sequence

@@ -3,8 +3,6 @@
 One opaque cursor pages through several of them, one after the other.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial

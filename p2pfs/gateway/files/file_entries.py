@@ -4,8 +4,6 @@ A folder's path is empty or ends with a slash. `s3://BUCKET/KEY` is an object, a
 CID. Any other path is a pin's name, which may continue into the pinned directory. Paths are literal: `..` is a name.
 """
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 from typing import Any, NamedTuple

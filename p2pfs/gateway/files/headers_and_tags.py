@@ -1,7 +1,5 @@
 """Reads and changes the metadata and the tags of an object, by the rules of S3."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Mapping
 from typing import NamedTuple

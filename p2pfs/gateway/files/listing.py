@@ -1,7 +1,5 @@
 """Lists a folder, a page at a time. The work of a request does not grow with the number of pins or objects."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from functools import partial

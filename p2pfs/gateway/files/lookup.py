@@ -1,7 +1,5 @@
 """Finds what a path names: an object, a pin, or an entry of a stored directory."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import NamedTuple
 

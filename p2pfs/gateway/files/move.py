@@ -3,8 +3,6 @@
 Nothing is overwritten: a file whose new path is taken stays. So the same request continues an interrupted move.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

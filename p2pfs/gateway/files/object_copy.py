@@ -1,7 +1,5 @@
 """Makes a new version from an existing one, as CopyObject does: for a restore, a move or a change of metadata."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlencode

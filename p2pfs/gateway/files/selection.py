@@ -1,7 +1,5 @@
 """Expands selected paths into the pins, objects and directory entries that they stand for."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

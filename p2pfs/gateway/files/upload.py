@@ -1,7 +1,5 @@
 """Stores an uploaded file or folder at a path: as objects, as a pin, or as a new version of a pinned directory."""
 
-from __future__ import annotations
-
 import functools
 import tarfile
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Lists the versions of a pin, an object or an entry of a stored directory, and makes an earlier one current again."""
 
-from __future__ import annotations
-
 from functools import partial
 from itertools import islice, takewhile
 from typing import NamedTuple

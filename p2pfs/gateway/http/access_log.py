@@ -4,8 +4,6 @@ The server knows client, status, sizes and times. An application adds what a req
 writes the lines, so that a slow or full disk delays no request.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import io

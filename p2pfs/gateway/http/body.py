@@ -4,8 +4,6 @@ Only the hub waits for the client. Decoders never do, so one job in a thread can
 arrived, straight into the buffer from which it goes to the node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

@@ -3,8 +3,6 @@
 Headers are looked up by their lowercase names.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

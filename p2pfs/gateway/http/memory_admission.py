@@ -5,8 +5,6 @@ one, it waits for no other, and for its client only a moment. Each kind has its 
 stall the others.
 """
 
-from __future__ import annotations
-
 from wsgiref.types import WSGIEnvironment
 
 from p2pfs import errors, green

@@ -1,7 +1,5 @@
 """Counts HTTP requests. The node sums the counts of its gateway processes. The `room` label names the route."""
 
-from __future__ import annotations
-
 from wsgiref.types import WSGIEnvironment
 
 from p2pfs import metrics

@@ -1,7 +1,5 @@
 """Reads HTTP/1.1 requests from a connection, and parses their heads (request line and headers) with httptools."""
 
-from __future__ import annotations
-
 import re
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Determines the client's address and scheme behind reverse proxies (`[gateway] trusted_proxies`)."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import re

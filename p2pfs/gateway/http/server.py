@@ -6,8 +6,6 @@ gevent.pywsgi takes twice as long for a small response and needs patches in seve
 second runtime.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -4,8 +4,6 @@ For a file, the node keeps what a slow client has not taken yet. Without TLS it 
 With TLS this process reads from the node only what fits into that socket.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import ssl

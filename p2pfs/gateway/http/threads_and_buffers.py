@@ -1,7 +1,5 @@
 """The native threads and the memory through which the gateway passes the bodies that the node does not handle."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import mmap

@@ -4,8 +4,6 @@ The order is depth-first, parents before children. Blocks are yielded as the bra
 before the rest of the DAG has been read.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Handles IPFS gateway requests by serving a file, a directory's index.html or listing, or another response format."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple

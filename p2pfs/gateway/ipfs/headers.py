@@ -1,7 +1,5 @@
 """The content paths and headers of the IPFS gateway (path-gateway.md, IPIP-0548): formats, caching and CORS."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """Renders a directory listing, and a dag-json or dag-cbor document, as HTML pages."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -4,8 +4,6 @@ A login's only state is a random secret in the browser's cookie, from which `sta
 derived. So any node can finish what another has begun.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

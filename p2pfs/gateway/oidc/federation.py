@@ -1,7 +1,5 @@
 """The configured providers, and the rules that decide what their users get. Without a rule, they get nothing."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
@@ -12,6 +10,7 @@ from p2pfs.formats.problems import printable_text
 from p2pfs.gateway.common.settings import OidcSettings
 from p2pfs.gateway.oidc.provider import Json, ProviderClient
 from p2pfs.s3_formats.access.policy_conditions import as_pattern, matches
+lazy from p2pfs.gateway.oidc import id_tokens
 
 _UNVERIFIED = (
     ". Rules with email= need an address with email_verified, which providers such as Entra ID and Authentik omit or "
@@ -111,8 +110,6 @@ class Federation:
 
     def identify(self, token: str) -> Identity:
         """Verify a token for the audience of any rule. Raises IdentityRefused or ProviderError."""
-        from p2pfs.gateway.oidc import id_tokens  # most gateways never need PyJWT
-
         issuer = id_tokens.peek(token)[1].get("iss")
         provider = next((it for it in self.providers.values() if it.settings.issuer == issuer), None)
         if provider is None:

@@ -1,7 +1,5 @@
 """Verifies a provider's JSON Web Tokens. Keys come only from the provider, never from a URL or a key in a token."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 

@@ -3,8 +3,6 @@
 Nothing is fetched before it is needed, so a provider may start after the node. Source: OpenID Connect Discovery 1.0.
 """
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

@@ -1,7 +1,5 @@
 """The S3 gateway's WSGI application: parses a request, checks its inputs, authorizes it, handles it and logs it."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

@@ -5,8 +5,6 @@ to anonymous callers. A Deny in the policy overrides all of them. A session gets
 session policy allow.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 

@@ -1,7 +1,5 @@
 """Parses the form of a browser-based POST upload: the fields first, then `file`, which is streamed."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

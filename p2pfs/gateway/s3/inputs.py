@@ -3,8 +3,6 @@
 Handlers and policies see only the result: headers by lowercase name, and the remaining query parameters.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from urllib.parse import parse_qsl, urlencode

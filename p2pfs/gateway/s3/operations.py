@@ -5,8 +5,6 @@ nor as ignored, so that an operation or option that Amazon adds later cannot be 
 A read is rejected only if it would return the wrong resource, since browsers and caches add their own parameters.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Mapping
 from typing import NamedTuple

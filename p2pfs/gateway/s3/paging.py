@@ -5,8 +5,6 @@ in UTF-8 byte order, which is also the order of Python strings. A page holds the
 a marker is simply the last entry seen.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -7,8 +7,6 @@ Source: "Signature calculations for the Authorization header: transferring a pay
 following page on trailing headers, in Amazon S3's documentation.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -4,8 +4,6 @@ A key has a value only for the actions that use it. Otherwise a caller could sat
 no effect, such as `?prefix=public/` on GetObject.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple

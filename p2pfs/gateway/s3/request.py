@@ -3,8 +3,6 @@
 Its URL is path-style (`/bucket/key`) or virtual-hosted (`bucket.s3.example.com/key`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import random

@@ -1,7 +1,5 @@
 """The response to an S3 request, and the headers that the handlers of objects share."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from http import HTTPStatus
 from typing import Any

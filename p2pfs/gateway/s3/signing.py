@@ -7,8 +7,6 @@ Sources: "Authenticating Requests (AWS Signature Version 4)" and "Signing and au
 in Amazon S3's documentation.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import hmac

@@ -3,8 +3,6 @@
 A role is an access key. Source: AWS's "Security Token Service API Reference", version 2011-06-15.
 """
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import re

@@ -4,8 +4,6 @@ The node opens every path, a few at a time and only when it is their turn, so a 
 A response is made in pieces of about a MiB, of which a slow client holds none in memory.
 """
 
-from __future__ import annotations
-
 import itertools
 import zlib
 from collections.abc import Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ A shared folder has one source of rows. The console's folders merge stored direc
 let a pin outside the link add files to it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 The link is the only credential: cookies and tokens are not read.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 

@@ -1,7 +1,5 @@
 """Asks the node what a share link opens. Nothing is cached, so that a revocation acts at once."""
 
-from __future__ import annotations
-
 from p2pfs.buckets.rows import parse_object
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.files.file_entries import FileRow, entry_row, name_in, object_row

@@ -1,7 +1,5 @@
 """Renders the pages that visitors of a share link see. They have no scripts, and name nothing outside the link."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from html import escape

@@ -1,7 +1,5 @@
 """Responds to `GET LINK?transfer` with a range of a file or a page of a folder (`shares/share_transfer.py`)."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from itertools import chain

@@ -9,8 +9,6 @@ A file's CRC follows its content. Java's reader of streams allows that only for 
 into deflate's uncompressed blocks (RFC 1951, 3.2.4), whose length is known in advance.
 """
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import posixpath

@@ -1,7 +1,5 @@
 """Serves the console: its page or the login form, and its static files."""
 
-from __future__ import annotations
-
 import functools
 import gzip
 import hashlib

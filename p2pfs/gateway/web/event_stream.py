@@ -1,7 +1,5 @@
 """Streams dashboard updates as server-sent events at GET /events. All listeners share one poller of the node."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time

@@ -1,7 +1,5 @@
 """The monitoring endpoints /healthz and /readyz, which need no token, and /metrics."""
 
-from __future__ import annotations
-
 import re
 
 from werkzeug.wrappers import Response

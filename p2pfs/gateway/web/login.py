@@ -1,7 +1,5 @@
 """Browser login: a token, an access key or an identity provider gives a cookie, and POST /logout ends it."""
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import ipaddress
@@ -25,6 +23,7 @@ from p2pfs.gateway.common.token_auth import PRINCIPAL, check_origin, cookie_name
 from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.oidc.provider import ProviderClient
 from p2pfs.gateway.web.console_pages import LOGIN_OPTIONS, console_address, login_page
+lazy from p2pfs.gateway.oidc.code_flow import CodeFlow
 
 log = logging.getLogger(__name__)
 MAX_FORM_BYTES = 4096
@@ -101,8 +100,6 @@ def _admit_key(ctx: RequestContext, access_key: str, secret: str) -> _Bearer:
 
 
 def _begin_flow(request: Request, provider: ProviderClient, destination: str) -> Response:
-    from p2pfs.gateway.oidc.code_flow import CodeFlow  # most gateways never need PyJWT
-
     flow = CodeFlow(provider, _redirect_uri(request, provider), secrets.token_hex(32))
     response = Response(status=303, headers={**HEADERS, "Location": flow.authorization_url()})
     response.set_cookie(  # a Strict cookie would not come back with the provider's redirect
@@ -113,8 +110,6 @@ def _begin_flow(request: Request, provider: ProviderClient, destination: str) ->
 
 
 def _finish_flow(ctx: RequestContext, provider: ProviderClient, secret: str) -> _Bearer:
-    from p2pfs.gateway.oidc.code_flow import CodeFlow
-
     request, rules = ctx.request, LOGIN_OPTIONS.federation.rules
     if not secret:
         raise errors.IdentityRefused("the login took too long, or began at another address or browser; begin again")

@@ -6,8 +6,6 @@ to later founders. Promises expire only so that a crashed founder does not block
 clocks. A member that can be no founder, and has no ledger, need not be asked.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

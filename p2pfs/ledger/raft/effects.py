@@ -1,7 +1,5 @@
 """The side effects that the Raft state machine asks its caller to perform: write, send and apply."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from p2pfs.ledger.raft.log import AppliedState, LogEntry

@@ -5,8 +5,6 @@ entries at indexes, and even in terms, that were used before. So entries carry a
 first entry of each term, much as PostgreSQL keeps a timeline history.
 """
 
-from __future__ import annotations
-
 from p2pfs.ledger.raft.log import AppliedState, Log
 from p2pfs.ledger.raft.messages import AppendEntries
 

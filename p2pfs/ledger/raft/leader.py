@@ -4,8 +4,6 @@ Source: Ongaro, "Consensus: Bridging Theory and Practice", 2014: sections 3.5, 3
 (one change of voters at a time), 6.4.1 (the lease) and 10.2.1 (pipelining).
 """
 
-from __future__ import annotations
-
 import math
 from collections import deque
 from collections.abc import Iterable, Mapping

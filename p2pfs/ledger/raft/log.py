@@ -4,8 +4,6 @@ Applied entries are deleted from disk. The most recent ones stay in memory for n
 further catches up from pages of rows (`SnapshotChunk`).
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

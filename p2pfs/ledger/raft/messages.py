@@ -4,8 +4,6 @@ A message is a JSON object on one line of ASCII, followed by the concatenated co
 object. It has at most 1 MiB and may be lost, delayed, duplicated or reordered.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any, NamedTuple
 

@@ -38,8 +38,6 @@ disk and network are inputs, so `tests/sim/test_raft.py` injects hundreds of ran
 clients' history is linearizable.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable, Sequence
 

@@ -1,7 +1,5 @@
 """What a node reports of its place in the Raft group. Clients read it too, so it imports nothing of the ledger."""
 
-from __future__ import annotations
-
 from typing import Annotated, NamedTuple
 
 from p2pfs.formats.json_records import PRINTABLE, REQUIRED, Count, at_most

@@ -1,7 +1,5 @@
 """Chooses the Raft voters, with one change at a time and no unnecessary changes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple

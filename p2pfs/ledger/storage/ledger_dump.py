@@ -5,8 +5,6 @@ key, and a row without a value deletes it. A checkpoint has the digest of all ro
 can detect missing lines. docs/internals/STORE.md describes the fields.
 """
 
-from __future__ import annotations
-
 import json
 from typing import Any, NamedTuple
 

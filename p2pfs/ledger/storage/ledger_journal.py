@@ -5,8 +5,6 @@ or a crash of only the process, and its header shows whether either applies. The
 `ledger/storage/ledger_dump.py`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

@@ -4,8 +4,6 @@ A replacement gets a new voter id, because it may have forgotten the votes and a
 section 3.8). It is built next to the old file, which is moved away only afterwards and is never deleted here.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Iterable, Iterator, Sequence

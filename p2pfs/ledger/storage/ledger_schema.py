@@ -1,8 +1,6 @@
 """Defines the ledger's SQLite tables and their checksums, and maps SQLite errors."""
 
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence

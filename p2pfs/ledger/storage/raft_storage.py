@@ -3,8 +3,6 @@
 Calls block, and only one native thread may use the storage at a time. `ledger_recovery.py` opens it for a node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Iterable, Sequence

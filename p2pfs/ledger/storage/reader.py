@@ -4,8 +4,6 @@ Calls block. One native thread writes (`writer.py`), and other threads read thro
 """
 
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, closing, contextmanager

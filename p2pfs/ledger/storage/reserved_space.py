@@ -1,7 +1,5 @@
 """Disk space that is set aside for the ledger, so that objects can be read and deleted when the disk is full."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

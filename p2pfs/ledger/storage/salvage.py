@@ -1,8 +1,6 @@
 """Salvages the readable parts of a damaged ledger file. Damage never raises an error here."""
 
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
-from __future__ import annotations
-
 import contextlib
 import json
 import sqlite3

@@ -4,8 +4,6 @@ A `Trigger` runs on the leader while it decides on transactions. It may reject o
 so that they take effect together with their cause. Other nodes only apply the resulting rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol

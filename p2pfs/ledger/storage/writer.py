@@ -1,8 +1,6 @@
 """Writes rows to the ledger's SQLite file and keeps their usage and digest consistent. Used by one native thread."""
 
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
-from __future__ import annotations
-
 import collections
 import json
 import time

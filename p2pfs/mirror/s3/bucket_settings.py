@@ -4,8 +4,6 @@ While a key `a` has a version or a delete marker, no listing shows `a/b`, whatev
 key could hide others, so only a total can reveal them. MinIO's scanner counts in the background, and may be behind.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

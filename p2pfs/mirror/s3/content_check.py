@@ -1,7 +1,5 @@
 """Compares a version's content with its ETag and with every checksum that the source sends."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Stores the content of an S3 server's versions, and writes their rows."""
 
-from __future__ import annotations
-
 import functools
 import os
 from collections.abc import Callable, Iterator, Mapping

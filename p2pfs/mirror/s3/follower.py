@@ -1,7 +1,5 @@
 """Follows an S3 server: each round lists everything, and compares it with the copy."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ botocore only signs them. Its clients read the machine's configuration, follow r
 that they do not know, and lose the order between versions and delete markers.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import email.utils

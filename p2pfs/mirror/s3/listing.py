@@ -1,7 +1,5 @@
 """Lists a server's buckets, and their keys with all versions."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterator
 from datetime import UTC, datetime

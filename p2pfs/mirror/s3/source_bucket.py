@@ -1,7 +1,5 @@
 """Reads the metadata and the content of versions."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import time

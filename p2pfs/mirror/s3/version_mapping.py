@@ -1,7 +1,5 @@
 """Decides which rows the versions of an S3 server's key get."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import Any

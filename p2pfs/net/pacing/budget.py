@@ -1,7 +1,5 @@
 """Bounds the memory for items that wait for the cluster. A holder must not wait for a client."""
 
-from __future__ import annotations
-
 import collections
 import sys
 

@@ -1,7 +1,5 @@
 """Decides how long a transfer may wait for its client while it holds a buffer."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Waits for the body that an HTTP client sends, and decides when it has stalled."""
 
-from __future__ import annotations
-
 import _socket
 import contextlib
 import socket

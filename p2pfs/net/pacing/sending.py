@@ -1,7 +1,5 @@
 """Sends content to a client at its pace. While the client is waited for, only a backlog is held."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable, Generator

@@ -4,8 +4,6 @@ The files have no names, so they vanish with the process. Each is encrypted and 
 only in memory, so the disk never sees the plaintext of an encrypted object, and damage is detected.
 """
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """Decides which shards a change of the membership affects on one node, and encodes sets of shards for peers."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import NamedTuple

@@ -4,8 +4,6 @@ This module builds its parts, decides when a pass runs (`passes.py`), and combin
 shards in which something has changed (`pending_changes.py`).
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import time

@@ -1,7 +1,5 @@
 """The result of one node's audit: its blocks, counted by their reachable replicas."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """The report of an audit pass, and the queue of requests through which callers wait for one."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

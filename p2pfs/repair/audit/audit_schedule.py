@@ -4,8 +4,6 @@ Changes come in bursts and passes are expensive. So changes are debounced, each 
 pause, and a change during a pass schedules another one.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Iterable, Set

@@ -4,8 +4,6 @@ The audit compares the live set with the local disk. Each node decides from its 
 membership. That is safe because nothing here removes a block: `DROP` and `COLLECT` only propose it to `remover.py`.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Sequence
 from typing import NamedTuple

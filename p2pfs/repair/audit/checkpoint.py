@@ -4,8 +4,6 @@ The checkpoint is the baseline of the live index (`disks/index/audit_baseline.py
 remaining work, and a stamp of each other index that the results rest on.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import time

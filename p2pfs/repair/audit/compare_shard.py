@@ -4,8 +4,6 @@
 decisions. It changes nothing.
 """
 
-from __future__ import annotations
-
 import collections
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import NamedTuple, Protocol

@@ -4,8 +4,6 @@ The result for each shard is kept with what it depended on, so that a pass compa
 Of a shard with a baseline, it compares only the open blocks.
 """
 
-from __future__ import annotations
-
 import collections
 import dataclasses
 import functools

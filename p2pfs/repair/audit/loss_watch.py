@@ -1,7 +1,5 @@
 """Watches for blocks that a peer or this node has lost, so that the audit need not ask about every block regularly."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection
 from typing import NamedTuple

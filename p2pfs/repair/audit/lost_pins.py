@@ -3,8 +3,6 @@
 This requires walking all pins, so it runs separately from the audit's passes and delays neither repair nor statistics.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from typing import NamedTuple

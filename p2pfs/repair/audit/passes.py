@@ -5,8 +5,6 @@ A *walk* builds the live set from all pins (`live_set.py`). A *comparison* check
 collected (`sweep.py`).
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Collection

@@ -1,7 +1,5 @@
 """What has changed since the audits and the rebalancer last looked. Any part of the node adds to it, and none waits."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Asks other members for their replicas: to count them for the audit, and before a local one is removed."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 from collections import Counter

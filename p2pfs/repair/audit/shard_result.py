@@ -1,7 +1,5 @@
 """What the audit has found out about the replicas of one shard, or of some of its blocks."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Carries out the moves between a node's disks that `DiskManager` has planned."""
 
-from __future__ import annotations
-
 import time
 
 from p2pfs import green

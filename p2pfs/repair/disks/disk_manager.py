@@ -1,7 +1,5 @@
 """Opens and checks the disks of a node, and after any change moves its replicas to the disks on which they belong."""
 
-from __future__ import annotations
-
 import functools
 import logging
 import math

@@ -1,7 +1,5 @@
 """Monitors this node's disk (free space, presence, writability) and publishes its state to all members."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Keeps the packs of each disk in shape, within the repair rate: compacts them, and packs small block files."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ A walk fills a `LiveTable`, which lasts as long as the process. Only that table 
 also kept in a `LiveIndex`, which serves comparisons and survives a restart.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

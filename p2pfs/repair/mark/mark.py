@@ -4,8 +4,6 @@ The audit uses this instead of `formats.ipld.dag.walk` for its long walks. Each 
 in one native job, leaves are not kept in memory, and the walk sleeps for as long as it works.
 """
 
-from __future__ import annotations
-
 import collections
 import logging
 import time

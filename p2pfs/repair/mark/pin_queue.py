@@ -1,7 +1,5 @@
 """Queues the pins that arrive between two updates of the live set, spilling to a temporary file to bound memory."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

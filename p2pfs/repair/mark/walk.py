@@ -1,7 +1,5 @@
 """Marks the blocks of all live roots in a new live table, or in the one that a restart has interrupted."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

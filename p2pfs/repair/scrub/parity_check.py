@@ -1,7 +1,5 @@
 """Recomputes the parity of a sample of stripes. A parity block's hash proves only that it has not changed."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import random

@@ -5,8 +5,6 @@ per file or part of a pack, and interrupts that when a full run is requested. Th
 and `LocalStore` triggers its repair.
 """
 
-from __future__ import annotations
-
 import collections
 import logging
 import time

@@ -8,8 +8,6 @@ Times are seconds on a monotonic clock that keeps running while the machine slee
 persist them (`to_unix`, `from_unix`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

@@ -7,8 +7,6 @@ This is only the schedule. A check that comes late delays a repair or a removal,
 reads its own view (docs/internals/REMOVAL.md).
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools

@@ -1,7 +1,5 @@
 """Checks a batch of stripes: finds their blocks, queues their repair, and moves this node's own blocks."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Set
 from dataclasses import dataclass, field
 from typing import Any

@@ -3,8 +3,6 @@
 It only proposes removals, and may work from an outdated view. `repair/removal_rule.py` decides.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ Repair only adds verified copies. So a wrong view, or two members that both take
 space and traffic, but no data. The holder of an old copy removes it itself (docs/internals/REMOVAL.md).
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable, Container, Set

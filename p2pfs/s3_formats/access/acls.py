@@ -4,8 +4,6 @@ A bucket or object is public, open to any access key, or private, so only canned
 be equivalent to a canned ACL, or they are rejected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 from xml.etree.ElementTree import Element

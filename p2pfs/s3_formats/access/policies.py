@@ -7,8 +7,6 @@ Sources: "Policies and permissions in Amazon S3", and "IAM JSON policy elements"
 for the actions, "Actions, resources, and condition keys for Amazon S3" in its Service Authorization Reference.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

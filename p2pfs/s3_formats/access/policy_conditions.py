@@ -5,8 +5,6 @@ Every test has three results: True, False, and None where it cannot be evaluated
 Source: "IAM JSON policy elements: Condition operators" and "Variables and tags" in AWS's IAM User Guide.
 """
 
-from __future__ import annotations
-
 import functools
 import operator
 import re

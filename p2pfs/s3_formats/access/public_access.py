@@ -1,7 +1,5 @@
 """The settings that make a bucket public or keep it private: its policy, public access block and ownership."""
 
-from __future__ import annotations
-
 import json
 
 from p2pfs.buckets.rows import BucketInfo

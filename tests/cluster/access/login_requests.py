@@ -1,7 +1,5 @@
 """The headers and cookies of a login."""
 
-from __future__ import annotations
-
 from devtools.harness.s3 import S3Response
 
 FORM = {"Content-Type": "application/x-www-form-urlencoded"}

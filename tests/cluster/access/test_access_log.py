@@ -1,7 +1,5 @@
 """Tests the access log of a real node."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

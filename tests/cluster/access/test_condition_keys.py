@@ -4,8 +4,6 @@ Sources: "Principal key values" and "AWS global condition context keys" in the I
 and condition keys for Amazon S3" in the Service Authorization Reference.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from typing import Any, NamedTuple

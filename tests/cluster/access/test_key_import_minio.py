@@ -1,7 +1,5 @@
 """Imports the IAM export of a real MinIO, and sends the same requests to both servers."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import itertools

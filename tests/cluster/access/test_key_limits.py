@@ -1,7 +1,5 @@
 """Access keys with a prefix or the role `backup`, imported keys, and the record of a key's last use."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """What a policy hides from a limited key in the console, and its conditions on a restore."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

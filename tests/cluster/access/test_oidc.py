@@ -1,7 +1,5 @@
 """Web identity and single sign-on at two real nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

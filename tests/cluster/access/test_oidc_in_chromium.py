@@ -1,7 +1,5 @@
 """Chromium logs in through npm's oidc-provider, at two nodes behind a proxy. Only `npm install` leaves loopback."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

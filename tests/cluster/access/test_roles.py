@@ -1,7 +1,5 @@
 """Tests which CLI commands each client role may run on a real node, and the errors for the others."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """Tests on a real node that every effect of an S3 request needs its own permission."""
 
-from __future__ import annotations
-
 import io
 import itertools
 import json

@@ -1,7 +1,5 @@
 """For every S3 operation, a session does what both its parent and its policy allow, and nothing else."""
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """AssumeRole, GetCallerIdentity and the life of a session. test_session_rights.py covers what it may do."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import time

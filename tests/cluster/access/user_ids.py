@@ -1,7 +1,5 @@
 """The ids that policies see for each kind of caller."""
 
-from __future__ import annotations
-
 from devtools.harness.sessions import Caller
 
 

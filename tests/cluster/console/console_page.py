@@ -1,7 +1,5 @@
 """A node and its console in Chromium."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

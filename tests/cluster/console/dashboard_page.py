@@ -1,7 +1,5 @@
 """The console's frame and its Files page in Chromium."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable
 from pathlib import Path

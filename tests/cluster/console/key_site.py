@@ -1,7 +1,5 @@
 """A node with buckets and limited access keys."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The console's pages Buckets, Keys and Cluster in Debian's Chromium, checked with real S3 clients."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

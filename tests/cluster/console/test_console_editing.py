@@ -1,7 +1,5 @@
 """The console's dialogs that move and edit things, in Debian's Chromium."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

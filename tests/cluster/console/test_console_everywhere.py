@@ -1,7 +1,5 @@
 """Work with files as it is deployed: in Chromium and Firefox, behind nginx with HTTPS, on three nodes with one down."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shutil

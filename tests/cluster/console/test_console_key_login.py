@@ -1,7 +1,5 @@
 """Login with an access key in Debian's Chromium, and what the console offers each kind of key."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

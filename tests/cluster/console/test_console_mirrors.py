@@ -1,7 +1,5 @@
 """Mirrors in the HTTP API, and in the console in Debian's Chromium."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

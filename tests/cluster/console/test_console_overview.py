@@ -1,7 +1,5 @@
 """Tests the console's first page and its disk actions in Chromium, on one machine with four disks."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """End-to-end tests of the console's frame, its Files page and its share links, in Debian's Chromium."""
 
-from __future__ import annotations
-
 import base64
 import io
 import tarfile

@@ -1,7 +1,5 @@
 """Tests the console without a browser: static files, endpoints, permissions and tar uploads of directories."""
 
-from __future__ import annotations
-
 import html
 import io
 import json

@@ -1,7 +1,5 @@
 """Console login with an access key, which must do and learn no more than the same key does through S3."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import re

@@ -1,7 +1,5 @@
 """Tests in Debian's Chromium that audio and video play in a tab of their own, and that pages stay sandboxed."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from collections.abc import Iterator

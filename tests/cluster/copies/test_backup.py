@@ -1,7 +1,5 @@
 """`s3 export`, `s3 import` and docs/recover.py, on real nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

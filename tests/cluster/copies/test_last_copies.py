@@ -1,7 +1,5 @@
 """Exports and imports on real nodes: none replaces the last copy of something, or drops it silently."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

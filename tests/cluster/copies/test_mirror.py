@@ -1,7 +1,5 @@
 """Tests mirrors between real clusters: what is copied, kept, restored and promoted."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

@@ -1,7 +1,5 @@
 """Tests mirrors of S3 servers, with p2pfs behind a faulty proxy as the source."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Moves the buckets of real MinIO, Garage and SeaweedFS servers, and compares what boto3 sees on both sides."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import io

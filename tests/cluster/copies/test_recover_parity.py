@@ -1,7 +1,5 @@
 """docs/recover.py rebuilds erasure-coded files from the disks of a stopped node."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Runs docs/migrate.py to migrate from a real MinIO to a real node."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import random

@@ -1,7 +1,5 @@
 """Runs `s3 kms`, and loses master keys."""
 
-from __future__ import annotations
-
 from devtools.harness.cluster import Node
 from p2pfs import Client
 from p2pfs.buckets.master_keys import master_key_file

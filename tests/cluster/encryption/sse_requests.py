@@ -1,7 +1,5 @@
 """Requests and content for server-side encryption."""
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Mapping

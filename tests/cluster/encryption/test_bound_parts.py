@@ -1,7 +1,5 @@
 """Tests that no reader accepts an encrypted multipart object whose parts were rearranged without its key."""
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Tests encrypted content on real nodes: what reaches their disks, and reading a link through another node."""
 
-from __future__ import annotations
-
 import base64
 import os
 import random

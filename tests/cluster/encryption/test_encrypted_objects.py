@@ -1,7 +1,5 @@
 """Tests that everything besides the S3 port gives and takes the plaintext of encrypted objects."""
 
-from __future__ import annotations
-
 import base64
 import io
 import json

@@ -1,7 +1,5 @@
 """`s3 kms` on real nodes, with objects that the S3 gateway encrypts."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import stat

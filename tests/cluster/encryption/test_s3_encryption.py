@@ -1,7 +1,5 @@
 """Tests SSE-S3 and SSE-KMS on three nodes. Consecutive requests go to different nodes."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

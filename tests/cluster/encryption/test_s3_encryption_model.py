@@ -1,7 +1,5 @@
 """Writes objects of seeded sizes and part layouts in every kind of encryption, and reads seeded ranges of them."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator, Mapping

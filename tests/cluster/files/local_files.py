@@ -1,7 +1,5 @@
 """A node and helpers for the tests of what `store` and `get` do to local files."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Iterator

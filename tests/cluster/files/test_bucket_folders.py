@@ -1,7 +1,5 @@
 """Tests `s3 mb`, `s3 rb`, folders to and from buckets, and `ls -r` and `ls --versions`, against an S3 client."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests storing realistic directories on a real node, including ones that change during the upload."""
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -1,7 +1,5 @@
 """Tests `diff`, the names that a dry run of `get --update` lists, and REFs of versions, on a real node."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

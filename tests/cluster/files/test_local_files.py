@@ -1,7 +1,5 @@
 """Tests that `store` and `get` harm no local file: those of nodes, those that were left out, and their rights."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import struct

@@ -1,7 +1,5 @@
 """Tests access to bucket objects from the CLI and the Python client. One node writes and the others read."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that CARs with other codecs and hash functions are imported, replicated and exported intact."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests `store`, `get` and `get --update` on exFAT and NTFS, and with disks mounted inside the tree."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil
@@ -13,7 +11,7 @@ import pytest
 
 from devtools.demo import is_same_tree
 from p2pfs import Client, errors
-from p2pfs.client.download.update_directory import Updated
+from p2pfs.client.answers import Updated
 from tests.cluster.files.local_files import client as client
 from tests.cluster.files.local_files import files, make, store
 from tests.cluster.files.local_files import node as node

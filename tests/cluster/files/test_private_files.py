@@ -1,7 +1,5 @@
 """Tests which downloads are for their owner alone: what was private, and what may have been. The umask has the rest."""
 
-from __future__ import annotations
-
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """End-to-end tests that content stored at one node is read back unchanged at another."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests that `get` of a directory delivers what the running nodes have."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests `get --update` and resumed downloads on a real node: local and remote, with and without encryption."""
 
-from __future__ import annotations
-
 import os
 import random
 import re
@@ -15,9 +13,9 @@ from devtools.demo import is_same_tree
 from devtools.harness.cluster import Cluster, Node
 from p2pfs import Client, errors
 from p2pfs.client import part_files, user_cache
+from p2pfs.client.answers import Updated
 from p2pfs.client.download import update_directory as download_update
 from p2pfs.client.download.atomic_replace import PART_SUFFIX
-from p2pfs.client.download.update_directory import Updated
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.formats.ipld import car, dagpb, varint
 from p2pfs.formats.ipld.cid import CID, DAG_PB

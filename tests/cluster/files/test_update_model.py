@@ -3,8 +3,6 @@
 The model knows which entries a store takes, and demands that nothing else is lost, changed or opened to others.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Tests removing, retaining and restoring the versions of a name. All tests share one node."""
 
-from __future__ import annotations
-
 import io
 import json
 import time

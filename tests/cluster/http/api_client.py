@@ -1,7 +1,5 @@
 """A client of the HTTP API."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from typing import Any

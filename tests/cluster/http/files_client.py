@@ -1,7 +1,5 @@
 """A client of the routes that present everything as one tree."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

@@ -1,7 +1,5 @@
 """Fixtures for the gateway tests, rebuilt to resemble those of the public IPFS conformance suite."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterable
 from typing import NamedTuple

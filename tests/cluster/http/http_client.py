@@ -1,7 +1,5 @@
 """A plain HTTP client for the gateway."""
 
-from __future__ import annotations
-
 import http.client
 import socket
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Installs npm packages for a test."""
 
-from __future__ import annotations
-
 import subprocess
 from pathlib import Path
 

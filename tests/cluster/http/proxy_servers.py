@@ -1,7 +1,5 @@
 """Runs the proxy configurations of conf/ on loopback."""
 
-from __future__ import annotations
-
 import os
 import socket
 from pathlib import Path

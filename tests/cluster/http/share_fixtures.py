@@ -1,7 +1,5 @@
 """Content for share links."""
 
-from __future__ import annotations
-
 import io
 import tarfile
 from typing import Any

@@ -1,7 +1,5 @@
 """A node with static websites."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -18,8 +18,6 @@ The suite (ipfs/gateway-conformance) is in Go; its cases are replayed here on bl
 Not supported: IPNS, DNSLink, subdomains, `_redirects`.
 """
 
-from __future__ import annotations
-
 import io
 import socket
 import tarfile

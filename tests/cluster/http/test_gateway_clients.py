@@ -1,7 +1,5 @@
 """Runs published third-party IPFS gateway clients against a real node."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """The manual's configuration of HAProxy, before three nodes with HTTPS."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

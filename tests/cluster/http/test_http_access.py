@@ -1,7 +1,5 @@
 """Tests tokens, browser login and access control on the HTTP gateway of a real node."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The API's routes for buckets, access keys and the cluster, compared with what an S3 client sees."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

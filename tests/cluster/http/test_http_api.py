@@ -1,7 +1,5 @@
 """Tests the HTTP API of a real node, including use with curl and truncated or corrupt bodies."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Metadata, tags, policies and CORS rules through the HTTP API, compared with what S3 sees."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

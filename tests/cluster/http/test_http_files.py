@@ -1,7 +1,5 @@
 """Tests the routes that present pins, stored directories and buckets as one tree, on a real node."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Tests that the routes of files reveal, lose and promise no more than they should."""
 
-from __future__ import annotations
-
 import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

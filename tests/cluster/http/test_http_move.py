@@ -1,7 +1,5 @@
 """Renaming and moving through the HTTP API, on a real node."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Checks the API against its OpenAPI document, with valid and invalid requests that schemathesis generates."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests the HTTP gateway process: startup, shutdown, HTTPS, and reloads during a download."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import http.client

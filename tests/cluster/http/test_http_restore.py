@@ -1,7 +1,5 @@
 """What the console relies on to lose nothing: restores, merges and conflicts, decided by the server."""
 
-from __future__ import annotations
-
 import json
 import time
 import unicodedata

@@ -1,7 +1,5 @@
 """The configurations in conf/ with the real nginx and Caddy. Clients differ by their address in 127.0.0.0/8."""
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import http.client

@@ -1,7 +1,5 @@
 """The S3 gateway, the IPFS gateway and the HTTP API of a real node answer ranges and preconditions alike."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Mapping
 

@@ -1,7 +1,5 @@
 """Tests `get LINK` against a real node, through a proxy that damages, cuts and replaces responses."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import io

@@ -1,7 +1,5 @@
 """Tests share links on real nodes: what they open, what they do not, and what ends them."""
 
-from __future__ import annotations
-
 import calendar
 import io
 import json

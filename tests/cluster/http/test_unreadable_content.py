@@ -1,7 +1,5 @@
 """An error that is known before the first byte is a 503. A later one can only reset the connection."""
 
-from __future__ import annotations
-
 import http.client
 import random
 from collections.abc import Iterator

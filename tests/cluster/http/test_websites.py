@@ -1,7 +1,5 @@
 """Static websites on a real node, configured with boto3."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import random

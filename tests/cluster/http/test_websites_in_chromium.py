@@ -1,7 +1,5 @@
 """A site's scripts and the console's session, in Debian's Chromium."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """One node for the tests of the mount, which must leave it running."""
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Runs `p2pfs-cli mount`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Tests real mounts."""
 
-from __future__ import annotations
-
 import io
 import mmap
 import os

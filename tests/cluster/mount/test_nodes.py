@@ -1,7 +1,5 @@
 """Tests what a mount shows of a real node, without the kernel."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import io

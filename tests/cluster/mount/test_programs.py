@@ -1,7 +1,5 @@
 """Runs other people's programs on a mount of three nodes, one of which is killed."""
 
-from __future__ import annotations
-
 import io
 import os
 import shutil

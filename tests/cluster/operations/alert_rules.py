@@ -1,7 +1,5 @@
 """The alert rules and the dashboard in conf/."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import yaml

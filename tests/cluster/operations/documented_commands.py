@@ -1,7 +1,5 @@
 """Finds the commands in a page, and runs them in a shell."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

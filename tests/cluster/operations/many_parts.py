@@ -1,7 +1,5 @@
 """Uploads with thousands of parts. Real ones would take 49 GiB, so the rows of a few real parts are repeated."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple

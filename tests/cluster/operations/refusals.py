@@ -1,7 +1,5 @@
 """Reads the message of a refusal."""
 
-from __future__ import annotations
-
 
 def message(verb: str, body: bytes) -> bytes:
     return b"%s %d\r\n%s" % (verb.encode(), len(body), body)

@@ -1,7 +1,5 @@
 """Smoke tests of the benchmark at a tiny size. The figures are meaningless, but each must be reported and judged."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that the comparison with other systems runs, gives no figure for a failed job, and compares the right ones."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

@@ -1,7 +1,5 @@
 """Runs the commands in the documentation against real nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import random

@@ -1,7 +1,5 @@
 """Tests that a real node rejects requests beyond docs/internals/LIMITS.md with the right error, and keeps serving."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Iterator

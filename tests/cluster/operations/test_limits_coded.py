@@ -2,8 +2,6 @@
 longer.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Tests that both HTTP ports of a real node serve requests exactly at the limits in docs/internals/LIMITS.md."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import io

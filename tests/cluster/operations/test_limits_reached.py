@@ -3,8 +3,6 @@
 See test_limits_http.py for HTTP.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

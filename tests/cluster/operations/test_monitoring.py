@@ -1,7 +1,5 @@
 """Tests the metrics of real nodes against the Prometheus alert rules and the Grafana dashboard in conf/."""
 
-from __future__ import annotations
-
 import json
 import math
 import re

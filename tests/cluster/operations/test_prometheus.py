@@ -1,7 +1,5 @@
 """Runs every alert rule and every query of the Grafana dashboard in a real Prometheus that scrapes real nodes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

@@ -1,7 +1,5 @@
 """Tests the metrics of S3 requests and of buckets on real nodes."""
 
-from __future__ import annotations
-
 import http.client
 from collections.abc import Iterator
 from pathlib import Path

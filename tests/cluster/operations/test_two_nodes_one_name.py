@@ -1,7 +1,5 @@
 """Tests the reports of a cluster whose two nodes have the same name. All tests share it."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Iterator
 

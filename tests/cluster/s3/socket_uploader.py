@@ -1,7 +1,5 @@
 """Uploads over a connection that the test controls."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Tests MinIO's health checks and the answer to its admin API against real nodes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

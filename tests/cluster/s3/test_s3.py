@@ -1,7 +1,5 @@
 """Tests S3 semantics on three nodes. Consecutive requests go to different nodes."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Counts the requests that the parts and ranges of an SDK cause, so that no step creeps back in."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import random

@@ -1,7 +1,5 @@
 """Compares a node with MinIO's recorded responses. `make check` compares many more sequences with a real MinIO."""
 
-from __future__ import annotations
-
 import html
 import re
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Event notifications of a real node, as a receiver and an operator see them."""
 
-from __future__ import annotations
-
 import json
 import signal
 import threading

@@ -1,7 +1,5 @@
 """Fuzzes S3: no signed request may cause a 500, and accepted writes must be readable. S3_FUZZ_SEED sets the seed."""
 
-from __future__ import annotations
-
 import os
 import random
 import re

@@ -1,7 +1,5 @@
 """Uploads over HTTPS, which the gateway decrypts and hashes in threads."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,8 +1,6 @@
 """Tests that an input means the same in a header, a presigned URL and a form, and that unsupported ones change nothing.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -4,8 +4,6 @@ A case sends an operation to a fresh bucket with one member changed. If the resp
 as without that change, the member was ignored. A botocore that knows more members makes more cases.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

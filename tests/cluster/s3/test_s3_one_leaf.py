@@ -1,7 +1,5 @@
 """Objects of one leaf are written in batches, with the same result as a streamed upload."""
 
-from __future__ import annotations
-
 import random
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests checksums, storage classes and inputs of multipart uploads, copies, listings and deletions on real nodes."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Several processes on the S3 port share the load, and look like one to clients and to monitoring."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

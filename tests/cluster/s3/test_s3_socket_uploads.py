@@ -1,7 +1,5 @@
 """Large uploads, whose body the node reads from the client's own connection."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

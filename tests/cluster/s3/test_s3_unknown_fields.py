@@ -1,7 +1,5 @@
 """S3 requests on a bucket and an object to which a later version has added fields."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

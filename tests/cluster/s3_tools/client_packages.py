@@ -1,7 +1,5 @@
 """Installs third-party S3 clients."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

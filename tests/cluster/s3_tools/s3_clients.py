@@ -1,7 +1,5 @@
 """Helpers for testing real S3 clients: runs a client against three nodes, and generates files for it to upload."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import random

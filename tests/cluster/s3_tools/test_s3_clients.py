@@ -3,8 +3,6 @@
 The clients are installed once into `.peers/s3`, from PyPI and Debian. They contact only loopback addresses.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Compares the events of a node with those of a real MinIO, and manages rules with `mc`. Both must be on PATH."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

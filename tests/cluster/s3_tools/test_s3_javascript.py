@@ -1,7 +1,5 @@
 """Runs the cases in s3_sdk.mjs with Amazon's JavaScript SDK against real nodes. Only `npm install` leaves loopback."""
 
-from __future__ import annotations
-
 import re
 import shutil
 from collections.abc import Iterator

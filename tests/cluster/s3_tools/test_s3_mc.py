@@ -1,7 +1,5 @@
 """Runs MinIO's client `mc` against real nodes. It must be on PATH; conda-forge packages it as minio-client."""
 
-from __future__ import annotations
-
 import functools
 import json
 import random

@@ -3,8 +3,6 @@
 Both must be on PATH; conda-forge packages them as opentofu and minio-client.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ They send inputs that Amazon ignores, and send back the headers that they got. S
 lifecycle rules, which add such headers. s3cmd's commands for CloudFront are left out: they are not sent to S3.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import random

@@ -1,7 +1,5 @@
 """A node with disks and parity."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

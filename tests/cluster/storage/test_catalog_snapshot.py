@@ -1,7 +1,5 @@
 """A real node with an empty catalog loads a snapshot from its peers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests `p2pfs-cli ledger` on real nodes. A discarded history is simulated by undoing S3 requests."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

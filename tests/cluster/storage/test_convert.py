@@ -1,7 +1,5 @@
 """Conversions between replicas and parity, and the commands that must know stripes, on real nodes."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

@@ -1,7 +1,5 @@
 """What operators see of a node with several disks, and the commands that change them."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import signal

@@ -3,8 +3,6 @@
 `make check ARGS=manual` runs them with real mounts and the service.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Traces the system calls of real nodes to check that data is durable before it is acknowledged."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import random

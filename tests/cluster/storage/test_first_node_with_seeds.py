@@ -1,7 +1,5 @@
 """Tests that the first node of a cluster has buckets even if it has seeds."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from devtools.harness.cluster import Cluster, free_port, wait_until

@@ -1,7 +1,5 @@
 """Tests on real nodes that every node sees an acknowledged ledger write, even when nodes fail."""
 
-from __future__ import annotations
-
 import json
 import time
 from pathlib import Path

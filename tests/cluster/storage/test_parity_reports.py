@@ -1,7 +1,5 @@
 """What the commands and the HTTP API say about content with parity."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

@@ -1,7 +1,5 @@
 """Erasure-coded buckets on a real node with several disks, used with boto3."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

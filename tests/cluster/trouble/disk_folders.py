@@ -1,7 +1,5 @@
 """Directories that stand for the disks of a node."""
 
-from __future__ import annotations
-
 import signal
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Helpers for the tests that lose nodes and disks."""
 
-from __future__ import annotations
-
 from devtools.harness.cluster import Node
 from p2pfs import Client
 from p2pfs.formats.ipld.cid import CID

@@ -1,7 +1,5 @@
 """A scriptable in-process member of a real cluster. It has the secret, and speaks TLS and the wire protocol."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import io

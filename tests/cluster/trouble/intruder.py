@@ -1,7 +1,5 @@
 """Someone who has a site's admin key, and makes seeded random use of it."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

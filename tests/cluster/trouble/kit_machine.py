@@ -1,7 +1,5 @@
 """A machine that is restored from a recovery kit."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """A node with disks that loses its data directory."""
 
-from __future__ import annotations
-
 import io
 import shutil
 import subprocess

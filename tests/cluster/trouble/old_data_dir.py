@@ -1,7 +1,5 @@
 """Copies a data directory, and puts the copy back."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """Small file systems that can be filled."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -3,8 +3,6 @@
 `python -m devtools.bench attack` measures the slowdown for other clients.
 """
 
-from __future__ import annotations
-
 import filecmp
 import os
 import random

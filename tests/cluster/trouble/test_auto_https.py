@@ -1,7 +1,5 @@
 """`[gateway] auto_https` between machines: what the commands print is pasted into the shell of another."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

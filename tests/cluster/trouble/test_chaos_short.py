@@ -1,7 +1,5 @@
 """Runs a few seconds of `make chaos` on loopback with a fixed seed, and checks how its fault plan is generated."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A member behind a high-latency link: the measured round trip includes the delay, and more blocks are in flight."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

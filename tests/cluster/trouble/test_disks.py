@@ -1,7 +1,5 @@
 """Real nodes with several disks that are read-only, full or frozen."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Nodes and commands in unusual environments: no standard streams, a legacy locale, long paths, few descriptors."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A gateway process that keeps ending shows in `status`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """A remote client whose node fails. It reaches that node through a relay, and learns of the others from it."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

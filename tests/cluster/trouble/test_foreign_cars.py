@@ -1,7 +1,5 @@
 """Third-party and malicious CAR files are either imported completely or rejected with a clear error."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Disks without a free byte or inode, simulated by a small tmpfs for the data directory (requires root)."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

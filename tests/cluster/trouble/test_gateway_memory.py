@@ -1,7 +1,5 @@
 """The gateway's memory under many large requests at once, and what a process does when it has run out of memory."""
 
-from __future__ import annotations
-
 import collections
 import contextlib
 import http.client

@@ -1,7 +1,5 @@
 """Malicious directories imported from CAR files cause no harm in `get`, `export`, `ls` or `cat`."""
 
-from __future__ import annotations
-
 import os
 import pty
 import stat

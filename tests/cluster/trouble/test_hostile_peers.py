@@ -1,7 +1,5 @@
 """Members that hang, lie or send garbage: gets and stores still succeed, and `peers` reports the fault."""
 
-from __future__ import annotations
-
 import random
 import signal
 import threading

@@ -1,7 +1,5 @@
 """The HTTP gateway's memory under large requests. For S3, see test_gateway_memory.py."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 from collections.abc import Iterator

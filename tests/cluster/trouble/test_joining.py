@@ -1,7 +1,5 @@
 """Builds a cluster of real nodes with `init`, `invite` and `join`, and checks which invitations are rejected."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

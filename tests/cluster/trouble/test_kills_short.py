@@ -1,7 +1,5 @@
 """Runs a few rounds of `devtools.kills` with a fixed seed."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from devtools.kills import Kills

@@ -1,7 +1,5 @@
 """A port at which clients are not served shows in `status` on every node, in `doctor` and in the health routes."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

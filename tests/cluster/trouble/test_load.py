@@ -1,7 +1,5 @@
 """Under load, no node is declared dead and memory stays bounded."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

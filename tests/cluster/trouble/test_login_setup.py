@@ -1,7 +1,5 @@
 """Logins on a machine made by `p2pfs-node s3`, and what a recovery kit keeps of them."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from urllib.parse import urlencode

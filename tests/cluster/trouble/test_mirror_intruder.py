@@ -1,7 +1,5 @@
 """Tests that nothing done with the source's admin key destroys a mirror, before or after its promotion."""
 
-from __future__ import annotations
-
 import io
 import json
 import random

@@ -1,7 +1,5 @@
 """A mirror of a restic repository, whose nodes are killed while restic writes."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

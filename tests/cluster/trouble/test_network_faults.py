@@ -1,7 +1,5 @@
 """Tests the simulated network: links can be delayed, lossy or cut under open connections, and then recover."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

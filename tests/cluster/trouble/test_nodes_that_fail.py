@@ -1,7 +1,5 @@
 """Interrupted commands, and nodes that have a wrong identity or cannot start. Each test has its own cluster."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

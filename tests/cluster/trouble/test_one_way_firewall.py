@@ -1,7 +1,5 @@
 """A link that drops packets in one direction, like a firewall. One node has its own network namespace (needs root)."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """Tests `doctor`, which queries all members in bounded time or explains why none responds, and `top`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

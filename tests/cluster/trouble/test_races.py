@@ -1,7 +1,5 @@
 """Many clients write few keys through three nodes. No request fails because of another, and all have one order."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """A machine made by `p2pfs-node s3` comes back from its disks with one command, with a recovery kit or without."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import os

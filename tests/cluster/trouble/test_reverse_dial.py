@@ -1,7 +1,5 @@
 """A member behind a firewall that blocks inbound connections works as a full member, through reverse dialing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from devtools.harness.cluster import Cluster, free_port, wait_until

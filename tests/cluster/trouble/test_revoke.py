@@ -1,7 +1,5 @@
 """A stolen node is revoked while it runs and others store. Every member that knows of the revocation refuses it."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

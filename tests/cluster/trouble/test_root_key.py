@@ -1,7 +1,5 @@
 """The access key that `p2pfs-node s3` takes from its environment."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

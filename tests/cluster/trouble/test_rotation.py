@@ -1,7 +1,5 @@
 """Rotates the cluster secret as docs/SECURITY.md describes, while clients keep storing and reading."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """No secret ever appears in logs, output, errors, process arguments, metrics or responses."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

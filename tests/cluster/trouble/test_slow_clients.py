@@ -1,7 +1,5 @@
 """Paused clients at every entrance hold no buffer, stop nobody, and are served to the end."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

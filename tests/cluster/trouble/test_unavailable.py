@@ -1,7 +1,5 @@
 """With three of five nodes off, every interface says that a stored file is unavailable, and none that it is missing."""
 
-from __future__ import annotations
-
 import errno
 import itertools
 import json

@@ -4,8 +4,6 @@ This includes `ResourceWarning` for unclosed files and sockets. Exceptions in de
 output is checked as well.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Uses strace to check that nodes and clients write nothing outside the directories that they were given."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Tests when the wait for a drain ends, and what the response reports."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Tests writing batches of leaves to sockets, from the local disk and from scripted peers."""
 
-from __future__ import annotations
-
 import random
 import socket
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A change of a pin's redundancy keeps the order of a name's versions, and loses against a removal."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from types import SimpleNamespace

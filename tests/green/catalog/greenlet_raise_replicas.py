@@ -1,7 +1,5 @@
 """Tests that RAISE reports progress, and stops when the client disconnects."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """A node's `ClusterClock` under virtual clocks, and what the catalog does without a confirmed time."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests which members count for the write quorum, which of them block garbage collection, and asking them all."""
 
-from __future__ import annotations
-
 import random
 import ssl
 import time

@@ -1,7 +1,5 @@
 """Tests pooled connections that end while their member stays alive, as after a restart or a secret rotation."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Tests `HAVE count` against a member that fails."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, NoReturn, cast
 

@@ -1,7 +1,5 @@
 """Tests the gossip driver: large and forged messages, indirect probes and seed discovery."""
 
-from __future__ import annotations
-
 import random
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Tests how callers are judged, also those that cannot be dialed. tests/released does it with real older nodes."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import errors

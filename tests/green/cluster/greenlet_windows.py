@@ -1,7 +1,5 @@
 """Tests that a connection pool follows its changing size, and closes connections that were idle for long."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import cast
 

@@ -1,7 +1,5 @@
 """Tests that a long store renews the leases of its blocks, and notices when one is gone."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

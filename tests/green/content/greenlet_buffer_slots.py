@@ -1,7 +1,5 @@
 """Takes the buffers of whole runs from a pool."""
 
-from __future__ import annotations
-
 from contextlib import closing, suppress
 from unittest import mock
 

@@ -1,7 +1,5 @@
 """Tests what concurrent uploads share: the lanes of MD5, and the memory for runs that wait."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 import threading

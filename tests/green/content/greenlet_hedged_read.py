@@ -1,7 +1,5 @@
 """Tests hedged reads against members that hang or lie."""
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

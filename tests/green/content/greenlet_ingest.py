@@ -1,7 +1,5 @@
 """Tests ingesting directories: wide and deep trees, and a client that disconnects midway."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Tests replication when some nodes hang: the store continues, and a hung node delays it once, not for every block."""
 
-from __future__ import annotations
-
 import random
 import statistics
 import time

@@ -1,7 +1,5 @@
 """Leaves that one pin has in a stripe keep the replicas that another pin asks for."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests replication, hedged reads, ingest and buffer pools against scripted peers."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import mmap

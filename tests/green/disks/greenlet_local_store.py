@@ -1,7 +1,5 @@
 """Tests `LocalStore` after an unclean stop, when disk usage is recounted while reads continue."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from pathlib import Path

@@ -59,7 +59,7 @@ def test_the_output_of_a_command_is_not_logged_or_shared(tmp_path, caplog, hung_
 def test_a_webhook_needs_no_disk_when_the_alert_is_due(tmp_path, monkeypatch):
     status = {"verdict": "healthy", "node": "a", "reasons": [], "advice": []}
     monkeypatch.setattr(StatusHandlers, "status_report", lambda _: status)
-    monkeypatch.setattr(webhook_client, "tls_context", read_ca := Mock())
+    monkeypatch.setattr(worker, "tls_context", read_ca := Mock())
     monkeypatch.setattr(webhook_client.WebhookClient, "post", post := Mock())
     with running(tmp_path, "alerts.webhooks=ntfy https://127.0.0.1:1/a"):
         until(lambda: read_ca.called)

@@ -1,7 +1,5 @@
 """Tests cluster-wide SHARDS and TRAFFIC when members do not respond or refuse."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Tests the aggregation of cluster health, which names every member that fails to respond, whatever the reason."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Tests that a fault is logged once when it begins and once when it is resolved, and the repair of a catalog."""
 
-from __future__ import annotations
-
 import logging
 from unittest.mock import Mock
 

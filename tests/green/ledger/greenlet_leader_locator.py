@@ -1,7 +1,5 @@
 """A node takes a detour only if the leader is alive and does not respond to it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import closing
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The leader commits batches serially, even while the outcome of the previous batch is unknown."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Voter selection and lost voters. A new leader relies on existing voters even if they never sent it CATCHUP."""
 
-from __future__ import annotations
-
 import random
 import time
 from types import SimpleNamespace

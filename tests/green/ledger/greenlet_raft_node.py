@@ -1,7 +1,5 @@
 """Tests the cache of ledger rows against a real ledger file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A block store and a catalog for a live set."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests which blocks are collected, and what blocks a collection. `test_age_clock.py` covers clock steps."""
 
-from __future__ import annotations
-
 import random
 from types import SimpleNamespace
 from typing import Any, cast

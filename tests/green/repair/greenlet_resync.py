@@ -1,7 +1,5 @@
 """Tests resync with a scripted fetcher: what is fetched, what is left to other nodes, and how retries back off."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests what is stored and reported for files that are modified while the node reads them."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -1,7 +1,5 @@
 """Reads an upload from a passed connection."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """What the tests in this directory share."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import itertools

@@ -1,7 +1,5 @@
 """Damaged files never cause a node to silently use a different key or secret."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

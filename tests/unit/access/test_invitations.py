@@ -1,7 +1,5 @@
 """A node's invitations: expiry, single use, restarts, and their files on disk."""
 
-from __future__ import annotations
-
 import json
 import stat
 import threading

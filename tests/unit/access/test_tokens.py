@@ -1,7 +1,5 @@
 """Tests HTTP tokens: they verify with their key until they expire; others are rejected without being quoted."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,7 +1,5 @@
 """Merging rows into the ledger, against the rows that S3 requests write (`buckets/transactions.py`)."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """No text of an INI file is dropped or taken for a part of another setting."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests text, JSON and journal logging: each record is one line with its extra fields, whatever it contains."""
 
-from __future__ import annotations
-
 import io
 import json
 import logging

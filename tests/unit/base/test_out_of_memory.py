@@ -1,7 +1,5 @@
 """A server process ends at a MemoryError, wherever that is raised, and at no other error."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

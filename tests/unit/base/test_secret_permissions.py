@@ -1,7 +1,5 @@
 """Tests which modes a secret file may have. devtools/image_test does it with real mounts."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

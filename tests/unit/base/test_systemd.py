@@ -1,7 +1,5 @@
 """Tests sd_notify against a real datagram socket."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """A ledger in a dict."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from itertools import count

@@ -1,7 +1,5 @@
 """Tests the node's own writes to buckets."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

@@ -1,7 +1,5 @@
 """The choice of encryption from a request and a bucket's default."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

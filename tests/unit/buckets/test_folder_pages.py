@@ -1,7 +1,5 @@
 """Tests that pages of names and of stored directories are complete, and that their cost is bounded."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from itertools import islice
 

@@ -1,7 +1,5 @@
 """Lifecycle rules remove expired objects, versions and uploads, and nothing else."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Object Lock rules: default retention, deletion of locked versions, and changes of retention."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.buckets.object_lock import (

@@ -1,7 +1,5 @@
 """Tests the JSON of rows: its names, its size limits, and the fields of later versions."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

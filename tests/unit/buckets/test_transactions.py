@@ -1,7 +1,5 @@
 """A node writes the same rows as the S3 gateway in every versioning mode, and concurrent version changes are safe."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from itertools import count

@@ -1,7 +1,5 @@
 """Reads and writes the records of a catalog."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from p2pfs.catalog.catalog import Catalog

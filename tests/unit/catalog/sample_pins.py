@@ -1,7 +1,5 @@
 """Sample records of the catalog."""
 
-from __future__ import annotations
-
 from hypothesis import strategies as st
 
 from p2pfs.catalog.pin_notes import PinNotes

@@ -1,7 +1,5 @@
 """Tests the on-disk catalog: merges, queries, digests, damage and the journal."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fnmatch

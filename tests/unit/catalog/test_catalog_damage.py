@@ -1,7 +1,5 @@
 """Tests catalog damage. One damaged or stale file changes no query result, and two mark the catalog as incomplete."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import re

@@ -1,7 +1,5 @@
 """Pins: merge order, wire format, digests and tombstone lifetime."""
 
-from __future__ import annotations
-
 import json
 from functools import reduce
 from itertools import permutations

@@ -1,7 +1,5 @@
 """How a node learns, reports and saves its anti-entropy watermarks."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests the CLI against an in-memory node: results, exit codes, JSON, terminals, pipes and interrupts."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

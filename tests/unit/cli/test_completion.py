@@ -1,7 +1,5 @@
 """Tests the completion candidates, and that a shell parses a completed word back to the intended name."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

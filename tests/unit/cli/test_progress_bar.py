@@ -1,7 +1,5 @@
 """Tests the progress bar on terminals of various widths."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

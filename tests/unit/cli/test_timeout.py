@@ -1,7 +1,5 @@
 """Tests that `--timeout` ends any wait (node, pipe or terminal), and EOF at the passphrase prompt."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import pty

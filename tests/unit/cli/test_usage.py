@@ -1,7 +1,5 @@
 """Tests that each command's subset of the usage text parses like the full text, and that each has a help page."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import re

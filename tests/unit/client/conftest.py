@@ -1,7 +1,5 @@
 """Fixtures for client tests: an in-memory node, a client for it, and an empty working directory."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import Iterator
 from pathlib import Path

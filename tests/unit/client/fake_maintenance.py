@@ -1,7 +1,5 @@
 """Canned responses of the fake node for the status, maintenance and access verbs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 MIB = 1024 * 1024

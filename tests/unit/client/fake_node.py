@@ -1,7 +1,5 @@
 """An in-memory node that serves docs/internals/PROTOCOL.md from threads over a Unix socket or TLS."""
 
-from __future__ import annotations
-
 import array
 import contextlib
 import copy

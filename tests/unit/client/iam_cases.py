@@ -1,7 +1,5 @@
 """MinIO policies and the rights that each gives here, for the unit tests and the comparison with a real MinIO."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from p2pfs.client.minio_iam import Rights

@@ -1,9 +1,8 @@
 """Tests that a `Client` argument of the wrong type raises a UsageError that names the argument."""
 
-from __future__ import annotations
-
 import inspect
 import io
+from annotationlib import Format
 from collections.abc import Iterator
 from fractions import Fraction
 from pathlib import Path
@@ -21,7 +20,7 @@ VALID_ARGS: dict[str, Any] = {"role": "read", "expires_s": 60.0, "timeout_s": 5.
 def arguments() -> Iterator[tuple[str, str, str]]:
     for name, method in inspect.getmembers(Client, inspect.isfunction):
         if name == "__init__" or not name.startswith("_"):
-            for parameter in list(inspect.signature(method).parameters.values())[1:]:
+            for parameter in list(inspect.signature(method, annotation_format=Format.STRING).parameters.values())[1:]:
                 if "bool" not in parameter.annotation:  # any value is accepted as a boolean
                     yield name, parameter.name, parameter.annotation
 

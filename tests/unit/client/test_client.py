@@ -1,7 +1,5 @@
 """Tests the client's connections: addresses, reuse, timeouts, threads, forks and TLS."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

@@ -1,7 +1,5 @@
 """Tests that `grant` creates a private directory, completely or not at all."""
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests client-side encryption against an honest node, and against one that tampers with the data."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os

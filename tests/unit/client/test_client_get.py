@@ -1,7 +1,5 @@
 """Tests that `get` writes its target completely or not at all, and never writes anywhere else."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import hashlib

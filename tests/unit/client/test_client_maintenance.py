@@ -1,7 +1,5 @@
 """Tests the client's maintenance methods: their requests, their results, and the handling of malformed responses."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests `Client.open`, range reads, CAR transfers and typed responses."""
 
-from __future__ import annotations
-
 import io
 import os
 from collections.abc import Iterator

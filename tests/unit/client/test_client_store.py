@@ -1,7 +1,5 @@
 """Tests how the client uploads files (by descriptor), streams and trees, and how it handles errors from the node."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import io

@@ -1,7 +1,5 @@
 """The reader of other programs' credentials."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import errors

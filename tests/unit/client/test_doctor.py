@@ -1,7 +1,5 @@
 """Tests that `doctor` attributes each fault to the right node, and finds none in a healthy cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.admin.status_verbs import Facts, Reach

@@ -1,7 +1,5 @@
 """A client of two scripted nodes, the first of which fails."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import gc

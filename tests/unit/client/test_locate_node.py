@@ -1,7 +1,5 @@
 """Tests how a client selects its node: the command line overrides the environment, which overrides client.ini."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Reading MinIO's IAM export, and the rights that its keys get."""
 
-from __future__ import annotations
-
 import io
 import json
 import zipfile

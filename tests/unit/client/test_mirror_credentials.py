@@ -1,7 +1,5 @@
 """Tests reading the credentials of an S3 server."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import errors

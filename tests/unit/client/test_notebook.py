@@ -1,7 +1,5 @@
 """Tests how responses are displayed in a notebook: as a table, as text and as JSON."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

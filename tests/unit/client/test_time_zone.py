@@ -1,7 +1,5 @@
 """Tests when the client adds its time zone to `NAME@DATE`."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import Client, errors

@@ -1,7 +1,5 @@
 """Tests the `clock` file. Losing or damaging it never makes a node trust a later time."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

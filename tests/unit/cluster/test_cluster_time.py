@@ -1,7 +1,5 @@
 """The rules for confirming the cluster time, under virtual clocks."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

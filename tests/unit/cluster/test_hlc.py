@@ -1,7 +1,5 @@
 """The hybrid logical clock."""
 
-from __future__ import annotations
-
 import contextlib
 from itertools import pairwise
 

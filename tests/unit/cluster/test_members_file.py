@@ -1,7 +1,5 @@
 """Tests the member list that a node persists across restarts."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The fields of a record never ask for less than the old and the new policy while it changes."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.catalog.protection import Protection

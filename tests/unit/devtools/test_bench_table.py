@@ -1,7 +1,5 @@
 """Tests how benchmarks measure a command's cost and compare it with the target."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests `make check` with small steps in a repository of their own."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import subprocess

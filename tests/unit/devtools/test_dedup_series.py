@@ -1,7 +1,5 @@
 """Tests that the generated series of `make bench-dedup` are deterministic and contain the documented edits."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 `make fuzz` does the coverage-guided search (docs/internals/TESTING.md).
 """
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """Tests that ports allocated for test nodes stay reserved, both before and after the node starts listening."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Tests --strict-skips, --resume and --greenlets, each in a pytest process of its own."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

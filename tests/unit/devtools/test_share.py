@@ -1,7 +1,5 @@
 """Checks the man pages and shell completion scripts that are installed."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 

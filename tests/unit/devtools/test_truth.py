@@ -1,7 +1,5 @@
 """Tests the disk census that other tests use as ground truth. It must report every fault, and nothing else."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Tests that no step of the system clock makes a block look older than it is."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 

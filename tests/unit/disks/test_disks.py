@@ -1,7 +1,5 @@
 """Tests of the reports, problems and replica counts of nodes with several disks."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import errors

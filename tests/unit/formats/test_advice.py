@@ -1,7 +1,5 @@
 """Advice as it travels between nodes of the same, an older and a later version."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

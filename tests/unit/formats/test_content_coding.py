@@ -1,7 +1,5 @@
 """A new reference to content keeps its stripe map, and is pending if it asks for another policy."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW

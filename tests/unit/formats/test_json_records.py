@@ -1,7 +1,5 @@
 """Records are converted from and to JSON by their annotations."""
 
-from __future__ import annotations
-
 import json
 from typing import Annotated, Any, Literal, NamedTuple
 

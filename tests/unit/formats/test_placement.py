@@ -1,7 +1,5 @@
 """Placement: balance, minimal movement, zones, and values that must never change."""
 
-from __future__ import annotations
-
 import hashlib
 from collections import Counter
 

@@ -1,7 +1,5 @@
 """The redundancy policy, its record in a pin, and the replicas of a leaf that no stripe protects."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import json

@@ -1,7 +1,5 @@
 """Tests the notes of a version: their limits, and that shortening them never protects less."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

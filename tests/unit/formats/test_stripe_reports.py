@@ -1,7 +1,5 @@
 """What is reported about stripes: the time to repair them, and the words."""
 
-from __future__ import annotations
-
 from p2pfs.formats.problems import DownMember
 from p2pfs.formats.stripes.status_records import StripeCounts
 from p2pfs.health.stripe_health import repair_time_s, stripe_problems, stripe_shard_state

@@ -1,7 +1,5 @@
 """Tests that status and transfers do not reveal the CIDs of restricted objects to anonymous callers."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import pytest

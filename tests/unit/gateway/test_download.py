@@ -1,7 +1,5 @@
 """Tests the response for a file of the console or of a share link."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests the zip of a shared folder: its names, ZIP64, and a folder that changes."""
 
-from __future__ import annotations
-
 import io
 import shutil
 import subprocess

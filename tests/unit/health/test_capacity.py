@@ -1,7 +1,5 @@
 """Tests the estimate of usable space, and the content size of a directory."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests the history of the cluster's space, and that the forecast claims no more than it knows."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 

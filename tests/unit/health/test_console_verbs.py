@@ -1,7 +1,5 @@
 """Tests aggregating the members' shard maps and traffic series over the cluster."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import errors

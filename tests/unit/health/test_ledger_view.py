@@ -1,7 +1,5 @@
 """Deriving leader, voters and lag from the nodes' reports, and deciding whether a voter may be stopped."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import errors

@@ -1,7 +1,5 @@
 """Tests what `status` and `df` report when too few nodes are left for the replication factor."""
 
-from __future__ import annotations
-
 from p2pfs.cluster.swim.member import Member
 from p2pfs.formats.problems import DownMember
 from p2pfs.health.capacity import write_replicas

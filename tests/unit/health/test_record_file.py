@@ -1,7 +1,5 @@
 """Tests that damage to `capacity.jsonl` or `history.jsonl` costs only the damaged lines."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from p2pfs.disks.datadir import prepare_data_dir

@@ -1,7 +1,5 @@
 """Tests the digest of a status against the reasons that nodes and `doctor` really give."""
 
-from __future__ import annotations
-
 import ast
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """What the voters survive, and the blocks while members are away, compared with trying every loss."""
 
-from __future__ import annotations
-
 import itertools
 
 import pytest

@@ -1,7 +1,5 @@
 """The retry loop reads again after each conflict, pauses ever longer, and gives up."""
 
-from __future__ import annotations
-
 from itertools import count
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that CIDs computed offline equal those that the layout builds, for any source and in bounded memory."""
 
-from __future__ import annotations
-
 import io
 import os
 import random

@@ -1,7 +1,5 @@
 """Compares .gitignore matching with git itself."""
 
-from __future__ import annotations
-
 import os
 import random
 import shutil

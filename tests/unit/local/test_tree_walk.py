@@ -1,7 +1,5 @@
 """Tests scanning and writing local trees: ordering, special files, and attempts to escape the target directory."""
 
-from __future__ import annotations
-
 import os
 import socket
 import unicodedata

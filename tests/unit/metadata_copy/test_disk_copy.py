@@ -1,7 +1,5 @@
 """The copy of the metadata on one disk: what an update costs, what a crash leaves, and what a restore makes of it."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """What a promoted mirror retains, on a real ledger without a node."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import random

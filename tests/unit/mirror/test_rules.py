@@ -1,7 +1,5 @@
 """Tests the pure rules of mirrors."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

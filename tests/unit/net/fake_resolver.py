@@ -1,7 +1,5 @@
 """A resolver that asks no server."""
 
-from __future__ import annotations
-
 import _socket
 import socket
 import threading

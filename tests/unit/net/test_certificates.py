@@ -1,7 +1,5 @@
 """Tests keys, node ids and the certificates that a cluster's CA issues."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import re

@@ -1,7 +1,5 @@
 """Tests connecting to host names while the resolver hangs."""
 
-from __future__ import annotations
-
 import _socket
 import os
 import socket

@@ -1,7 +1,5 @@
 """Lines, bodies, descriptors and deadlines of one connection."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

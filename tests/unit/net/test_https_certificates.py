@@ -1,7 +1,5 @@
 """What OpenSSL makes of the certificates of `auto_https`."""
 
-from __future__ import annotations
-
 import contextlib
 import ssl
 import time

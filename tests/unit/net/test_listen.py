@@ -1,7 +1,5 @@
 """Tests the errors and warnings for listen addresses that cannot be bound or reached."""
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 

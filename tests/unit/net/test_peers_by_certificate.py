@@ -1,7 +1,5 @@
 """Tests how a peer's kind and rights are derived from any certificate that the CA may have signed."""
 
-from __future__ import annotations
-
 import datetime
 import math
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Every reader of PEM files takes what OpenSSL takes, and names a file that is not PEM."""
 
-from __future__ import annotations
-
 import os
 import re
 import socket

@@ -1,7 +1,5 @@
 """Posting to webhooks that misbehave, and to those with TLS."""
 
-from __future__ import annotations
-
 import _socket
 import contextlib
 import datetime

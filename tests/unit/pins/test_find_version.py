@@ -1,7 +1,5 @@
 """Tests short CIDs and dates against a real catalog."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """The names offered for shell completion must fit in one response."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.catalog.pins import MAX_NAME_BYTES

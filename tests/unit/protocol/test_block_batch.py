@@ -1,7 +1,5 @@
 """Tests that block batches round-trip, and that arbitrary bytes either parse or raise ProtocolError."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import Any
 

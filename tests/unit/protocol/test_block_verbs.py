@@ -1,7 +1,5 @@
 """The arguments and responses of PUTBLOCKS and LOCATE."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import errors

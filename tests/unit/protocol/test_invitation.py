@@ -1,7 +1,5 @@
 """Tests that invitation tokens round-trip, and that any other text is rejected."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Tests that protocol lines round-trip, and that arbitrary bytes either parse or raise ProtocolError."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

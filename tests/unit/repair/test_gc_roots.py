@@ -1,7 +1,5 @@
 """Bucket objects are garbage collection roots, like pins."""
 
-from __future__ import annotations
-
 import json
 
 from p2pfs.ledger.rows import Row, RowKey

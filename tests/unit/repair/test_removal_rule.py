@@ -1,7 +1,5 @@
 """The rule for removing a copy, by the invariants of docs/internals/REMOVAL.md. tests/sim/nodes has their races."""
 
-from __future__ import annotations
-
 import itertools
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The resync queue counts missing blocks correctly, hands each out once, and defers those that failed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests the checksum algorithms, and how checksums of parts combine into that of the object."""
 
-from __future__ import annotations
-
 import hashlib
 
 import pytest

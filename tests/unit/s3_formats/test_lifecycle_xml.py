@@ -1,7 +1,5 @@
 """Tests that lifecycle rules are either stored as written or rejected."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.buckets.lifecycle import pack, unpack

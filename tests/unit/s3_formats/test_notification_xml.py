@@ -1,7 +1,5 @@
 """Validation of a bucket's notification configuration."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.buckets.events.event_rules import Rule, as_written, decoded, spellings

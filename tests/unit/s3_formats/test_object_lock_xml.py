@@ -1,7 +1,5 @@
 """Tests parsing of Object Lock headers and XML documents."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

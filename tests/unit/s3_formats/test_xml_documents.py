@@ -1,7 +1,5 @@
 """Tests serialization and parsing of S3's XML documents."""
 
-from __future__ import annotations
-
 import tracemalloc
 from xml.etree import ElementTree
 

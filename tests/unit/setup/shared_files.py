@@ -1,7 +1,5 @@
 """The files that an installation shares."""
 
-from __future__ import annotations
-
 SHARED = (
     "bash-completion/completions/p2pfs-cli", "bash-completion/completions/p2pfs-node",
     "fish/vendor_completions.d/p2pfs-cli.fish", "fish/vendor_completions.d/p2pfs-node.fish",

@@ -1,7 +1,5 @@
 """Tests `p2pfs-node init` and `join` without a cluster: the files they write, their errors, and the join response."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """Tests `p2pfs-node install` for one user and system-wide, its removal, and the --help of individual verbs."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

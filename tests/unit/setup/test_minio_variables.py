@@ -1,7 +1,5 @@
 """Tests what `p2pfs-node s3` makes of the environment of a MinIO container."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Chunking a file that is passed as an open descriptor."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from pathlib import Path

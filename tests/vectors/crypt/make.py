@@ -6,8 +6,6 @@
 Run from the checkout. Inputs are generated, outputs are Tink's.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import io

@@ -6,8 +6,6 @@
 Run from the checkout. A case is a request as a server sees it: raw path and query, and lowercase header names.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Renames a local file that an update would otherwise copy and then delete."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

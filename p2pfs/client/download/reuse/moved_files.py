@@ -4,8 +4,6 @@ Which local files have lost their names is known only after the whole tree is co
 then, in a database that moves to a nameless file as it grows. A match is only a hint, and is verified as it is used.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Builds a stored file from a local one that is like it, and fetches only the rest (docs/internals/DELTA.md)."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import Counter

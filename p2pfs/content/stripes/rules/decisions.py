@@ -4,8 +4,6 @@ Like `repair/audit/block_decisions.py`, this is pure, and each node decides from
 But a copy that is not on the member chosen here becomes surplus, so `repair/removal_rule.py` checks the choice again.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Container, Iterable, Sequence, Set
 from operator import itemgetter

@@ -5,8 +5,6 @@ depends on no later block, so a leaf can be sent before its stripe is complete, 
 replica would be.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from typing import NamedTuple
 

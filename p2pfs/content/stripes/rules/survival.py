@@ -1,7 +1,5 @@
 """Computes how many simultaneous losses a stripe survives, from the locations of its blocks."""
 
-from __future__ import annotations
-
 import collections
 import itertools
 from collections.abc import Callable, Hashable, Iterable, Sequence, Set

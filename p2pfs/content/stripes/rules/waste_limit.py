@@ -1,7 +1,5 @@
 """Limits the space that short and uneven stripes waste. The leaves that it does not admit to one are cut."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 from p2pfs.formats.redundancy import Redundancy

@@ -1,7 +1,5 @@
 """Reads blocks and ranges of files, or lets the node send them to a client's socket."""
 
-from __future__ import annotations
-
 import socket
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Reads and changes the rows of the ledger, and tells the cluster's time."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Sequence
 

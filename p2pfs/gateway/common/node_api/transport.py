@@ -1,7 +1,5 @@
 """Sends requests over the connections of a `NodeClient`, within its timeout."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Stores files, objects and CARs that arrive from clients."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, closing, contextmanager
 from typing import Any

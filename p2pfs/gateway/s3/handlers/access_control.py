@@ -1,7 +1,5 @@
 """Handlers for ACLs, bucket policies, public access blocks and ownership controls."""
 
-from __future__ import annotations
-
 from p2pfs import errors
 from p2pfs.access.verbs import KEYSECRET, SecretRequest
 from p2pfs.buckets.rows import BucketInfo

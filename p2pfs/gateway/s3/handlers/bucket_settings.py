@@ -1,7 +1,5 @@
 """Handlers for creating and deleting buckets and for their settings, with stubs for the unsupported ones."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """Handles CopyObject and the source of UploadPartCopy. Data is copied only if the stored bytes have to change."""
 
-from __future__ import annotations
-
 from collections.abc import Generator, Iterable, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import unquote

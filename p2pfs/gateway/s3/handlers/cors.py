@@ -3,8 +3,6 @@
 CORS does not authorize requests. It only tells a browser whether a page may read the response.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Handlers for DeleteObject and DeleteObjects."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from p2pfs import errors

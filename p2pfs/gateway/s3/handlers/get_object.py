@@ -1,7 +1,5 @@
 """The handlers for GetObject, HeadObject and GetObjectAttributes."""
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Lists the objects, the versions and the multipart uploads of a bucket."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import islice

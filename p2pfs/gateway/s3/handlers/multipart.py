@@ -7,8 +7,6 @@ The upload's row decides races. An abort deletes it, a completion deletes it in 
 and a part that replaces another rewrites it. Each depends on that row, so of two that exclude each other, one fails.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Handlers for Object Lock: a bucket's default retention, and a version's retention and legal hold."""
 
-from __future__ import annotations
-
 from p2pfs.buckets import object_lock
 from p2pfs.buckets.rows import BucketInfo, Object
 from p2pfs.gateway.s3.authorization import may_bypass_governance

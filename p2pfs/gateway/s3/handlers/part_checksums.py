@@ -4,8 +4,6 @@ A part gets a checksum with its upload's algorithm when it is written, whether o
 CompleteMultipartUpload reads the content only for a checksum that was not declared in advance.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Collection, Mapping, Sequence
 

@@ -3,8 +3,6 @@
 Source: "Browser-based uploads using POST" and "POST policy" in Amazon S3's documentation.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import string

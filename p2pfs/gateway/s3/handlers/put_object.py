@@ -1,7 +1,5 @@
 """Handles PutObject. Copies, forms and multipart uploads parse metadata with its functions."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from urllib.parse import parse_qsl
 

@@ -1,7 +1,5 @@
 """The stored test data, and the check that every way of reading it gives the right bytes or a clear error."""
 
-from __future__ import annotations
-
 import hashlib
 import http.client
 import io

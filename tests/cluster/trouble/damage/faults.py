@@ -1,7 +1,5 @@
 """Ways to damage one file. Each targets live content, because damaging free space would prove nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sqlite3

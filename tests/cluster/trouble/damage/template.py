@@ -1,7 +1,5 @@
 """A cluster whose data directories are built once and restored before each test case."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import time

@@ -6,8 +6,6 @@ No live block may be deleted, no wrong response given, and `status` may be healt
 sample runs by default; `make check` runs all cases, and DAMAGE_SEED selects other offsets for the damage.
 """
 
-from __future__ import annotations
-
 import functools
 import itertools
 import os

@@ -1,7 +1,5 @@
 """The leader's delivery of events while the receiver or the ledger refuses some, or its lease ends."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

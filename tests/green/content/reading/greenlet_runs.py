@@ -1,7 +1,5 @@
 """Reads files in runs, from scripted members that are old, hang, lie or lack blocks."""
 
-from __future__ import annotations
-
 import os
 import random
 import threading

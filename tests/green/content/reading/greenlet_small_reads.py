@@ -1,7 +1,5 @@
 """Tests batched reads and writes of small blocks against scripted peers."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 

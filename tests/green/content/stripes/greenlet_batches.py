@@ -1,7 +1,5 @@
 """Writes the leaves of a stream in batches, to scripted members that fail, hang, fill up or are older."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import random

@@ -1,7 +1,5 @@
 """Writes and reads erasure-coded content on scripted members that fail, hang or lie."""
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Writes stripes to scripted members."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The audit of one node, whose passes the test runs."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tests the comparison of disk and live set, mainly which leaves and branches a draining node must still hand over."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Iterator

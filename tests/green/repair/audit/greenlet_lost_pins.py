@@ -1,7 +1,5 @@
 """Tests the search for pins with lost blocks: it runs in the background and ends with the latest set of losses."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Tests how a disk failure is published to other members, and when the node loses its shards."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from types import SimpleNamespace

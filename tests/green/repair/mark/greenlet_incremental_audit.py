@@ -1,7 +1,5 @@
 """Tests that the audit works only where something has changed, and that its saved live set can be lost or wrong."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import sqlite3

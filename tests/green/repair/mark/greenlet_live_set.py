@@ -1,7 +1,5 @@
 """Tests how the live set handles pins that arrive between walks, and walks that fail or miss pins."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

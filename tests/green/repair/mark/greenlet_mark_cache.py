@@ -1,7 +1,5 @@
 """Tests that a walk which reuses unchanged segments builds the same live set as a full walk."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Callable, Iterator

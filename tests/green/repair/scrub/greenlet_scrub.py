@@ -1,7 +1,5 @@
 """Tests the scrub worker with real greenlets and a real disk: runs, interruptions, failures and a full disk."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import os

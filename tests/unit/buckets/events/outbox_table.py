@@ -1,7 +1,5 @@
 """A ledger table with event rules."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

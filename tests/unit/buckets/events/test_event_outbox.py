@@ -1,7 +1,5 @@
 """Which events a transaction adds to the ledger, and how they wait there."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The file of master keys loses no key: not to damage, an old copy or a move."""
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Master keys: wrapping, names, the text form, its encryption, and the rows in the ledger."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest

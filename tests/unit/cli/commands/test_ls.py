@@ -1,7 +1,5 @@
 """Tests that the table of `ls` fits the terminal, whatever characters the names contain."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests the output of the maintenance commands on a terminal, in a pipe and as JSON."""
 
-from __future__ import annotations
-
 import json
 import threading
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests how `top` derives rates and graphs from a node's metrics."""
 
-from __future__ import annotations
-
 import sys
 from types import SimpleNamespace
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Tests that a damaged ledger dump is either rejected or read as the state at one of its checkpoints."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Tests that directory blocks are fetched in batches and verified, even if the node omits or corrupts some."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, cast
 

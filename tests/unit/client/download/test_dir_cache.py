@@ -1,7 +1,5 @@
 """Tests the caches of `get --update`: they save requests, and corrupt or stale entries are never trusted."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

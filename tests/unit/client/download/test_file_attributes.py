@@ -1,7 +1,5 @@
 """Tests that `get` restores the modes and times that were stored with --preserve."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

@@ -1,7 +1,5 @@
 """Tests that an untrusted directory cannot escape or damage the local directory that it updates."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests the cache of a mount."""
 
-from __future__ import annotations
-
 import threading
 from concurrent.futures import ThreadPoolExecutor, wait
 

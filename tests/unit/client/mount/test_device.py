@@ -1,7 +1,5 @@
 """Tests the messages on a machine that cannot mount."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

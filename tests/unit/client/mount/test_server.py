@@ -1,7 +1,5 @@
 """Plays the kernel's part of FUSE over a socket. The layouts are written out here, apart from `abi`."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Tests exclude patterns, from the user and from .p2pfsignore files in the tree."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests non-strict stores, which report unreadable or changing files and store everything else."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Tests the precedence and the wire encoding of a membership row."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 from typing import Any

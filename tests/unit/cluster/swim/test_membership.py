@@ -1,7 +1,5 @@
 """Tests one node's SWIM state: merging, probing, suspicion, refutation and forgetting. Clusters are in tests/sim."""
 
-from __future__ import annotations
-
 import random
 from itertools import permutations
 from typing import Any

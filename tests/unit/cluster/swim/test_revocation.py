@@ -1,7 +1,5 @@
 """Tests the revocation list: merging, its effect on the membership table, and its file."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 from typing import Any

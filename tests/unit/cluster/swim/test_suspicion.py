@@ -1,7 +1,5 @@
 """Tests Lifeguard's dynamic suspicion timeout and local health multiplier."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.cluster.swim.suspicion import MAX_LOCAL_HEALTH, LocalHealth, Suspicion, suspicion_timeout_s

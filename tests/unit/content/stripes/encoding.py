@@ -1,7 +1,5 @@
 """Computes the parity of some leaves."""
 
-from __future__ import annotations
-
 import random
 
 from p2pfs.content.stripes import codec

@@ -1,7 +1,5 @@
 """The erasure code: the same bytes as ISA-L and pyeclib, with and without ISA-L, and any k blocks suffice."""
 
-from __future__ import annotations
-
 import ctypes
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """Which existing stripes new content takes over. tests/sim/test_stripe_space.py measures the effect."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.content.stripes import reuse

@@ -1,7 +1,5 @@
 """Tests moving the blocks of a message to addresses that allow direct I/O."""
 
-from __future__ import annotations
-
 import ctypes
 import random
 

@@ -1,7 +1,5 @@
 """The write-ahead log of an older version is replayed, whatever a power loss has done to the files of its blocks."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

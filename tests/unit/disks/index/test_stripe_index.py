@@ -1,7 +1,5 @@
 """The index of stripes follows the maps of the live set, and starts again after a failure."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests parsing of the modes and times of an encrypted directory. They are untrusted: any key holder can write them."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

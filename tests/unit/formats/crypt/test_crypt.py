@@ -2,8 +2,6 @@
 parsers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import json

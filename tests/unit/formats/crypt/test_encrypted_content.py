@@ -1,7 +1,5 @@
 """Tests the reader of content that consists of encrypted streams."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

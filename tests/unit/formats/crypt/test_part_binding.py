@@ -1,7 +1,5 @@
 """Tests the binding of parts against a golden case."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """An in-memory block store and DAG builders, shared by the content tests."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """Builds dag-cbor and dag-json blocks."""
 
-from __future__ import annotations
-
 import json
 
 import cbor2

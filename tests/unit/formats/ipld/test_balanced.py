@@ -1,7 +1,5 @@
 """Compares the streaming balanced layout with a builder that sees all leaves at once."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests that CARs round-trip, and that corrupt or oversized input is rejected before memory is allocated for it."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 

@@ -1,7 +1,5 @@
 """Tests fixed-size chunking, and that FastCDC boundaries do not depend on how the input is buffered."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 

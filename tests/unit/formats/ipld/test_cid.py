@@ -1,7 +1,5 @@
 """Tests CIDs and multihashes: canonical encodings, every text form, and BadCid for anything else."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Tests DAG ranges, paths and walks, including hostile DAGs that are inconsistent, too deep or too large."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests finding the links in untrusted dag-json and dag-cbor blocks."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest

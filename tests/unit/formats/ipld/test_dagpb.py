@@ -1,7 +1,5 @@
 """Tests dag-pb: canonical encoding, and lenient but bounded decoding."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

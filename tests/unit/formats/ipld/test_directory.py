@@ -1,7 +1,5 @@
 """Tests building directories: names, order, the HAMT threshold and symbolic links."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Tests sharded directories: the name hash, the trie, and malformed shards."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """Compares the hashes in lanes with hashlib, with each set of instructions and without the extension."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Hashing several blocks at once gives the same as hashing each."""
 
-from __future__ import annotations
-
 import hashlib
 import random
 

@@ -1,7 +1,5 @@
 """Tests that the fast lookup of a root's file type agrees with a full decode."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

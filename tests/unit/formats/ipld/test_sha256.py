@@ -1,7 +1,5 @@
 """Compares the C implementation of SHA-256 with hashlib, also under concurrent use."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import itertools

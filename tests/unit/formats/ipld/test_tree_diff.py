@@ -1,7 +1,5 @@
 """Tests the comparison of sharded directories."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import errors

@@ -1,7 +1,5 @@
 """Tests encoding and decoding the UnixFS message."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -1,7 +1,5 @@
 """Modes and times in UnixFS. The CIDs are those of Kubo's own tests (test/sharness/t0047-add-mode-mtime.sh)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests both varint dialects, and that invalid bytes raise only Malformed."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

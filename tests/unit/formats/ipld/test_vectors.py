@@ -1,7 +1,5 @@
 """The golden vectors: identifiers and CARs that independent implementations agree on (tests/vectors/README.md)."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

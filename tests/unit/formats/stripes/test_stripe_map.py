@@ -1,7 +1,5 @@
 """The stripe map: its bytes, what is refused, and maps of several blocks."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A stand-in for the node, which answers from a real ledger and lets a rival act at any point of a request."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Iterable

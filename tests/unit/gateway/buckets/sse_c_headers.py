@@ -1,7 +1,5 @@
 """The headers of SSE-C."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 

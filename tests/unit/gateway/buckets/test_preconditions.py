@@ -1,7 +1,5 @@
 """Tests the preconditions of S3 writes and deletes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

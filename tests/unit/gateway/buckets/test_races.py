@@ -1,7 +1,5 @@
 """Two requests race: the second runs at each point at which the first reads or commits."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re

@@ -1,7 +1,5 @@
 """A move loses nothing, whenever another client writes its source or its target."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from pathlib import Path

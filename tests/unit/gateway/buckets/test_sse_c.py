@@ -1,7 +1,5 @@
 """Tests that SSE-C content is unreadable without its key, and that any range of it decrypts."""
 
-from __future__ import annotations
-
 import contextlib
 import random
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Fields of a later version survive every rewrite of their row, and do not pass to another object."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 from typing import Any, cast

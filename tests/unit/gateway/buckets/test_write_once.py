@@ -1,7 +1,5 @@
 """A `backup` key's repeat of an object renews its age and its lock, and never weakens the lock."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests which rights the HTTP gateway grants, depending on a request's credentials and origin."""
 
-from __future__ import annotations
-
 import time
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests the response cache: who gets cached responses, for how long, and for which requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from types import SimpleNamespace
 from typing import cast

@@ -1,7 +1,5 @@
 """Tests how a gateway process reports its counts to the node."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

@@ -1,7 +1,5 @@
 """Tests ranges and preconditions against RFC 9110."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 import pytest

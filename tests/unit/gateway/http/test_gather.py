@@ -1,7 +1,5 @@
 """Tests reading a request body into memory."""
 
-from __future__ import annotations
-
 import io
 import tracemalloc
 

@@ -1,7 +1,5 @@
 """Tests how the client address and scheme are determined behind proxies."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs import errors

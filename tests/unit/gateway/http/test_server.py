@@ -1,7 +1,5 @@
 """Tests how a response ends after a failure."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest.mock import Mock
 

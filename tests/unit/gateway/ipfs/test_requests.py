@@ -1,7 +1,5 @@
 """Tests the IPFS gateway logic that needs no node: ranges, formats, content types, and block selection for CARs."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """The authorization code flow, against a provider that checks PKCE and the client's secret."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Which tokens are accepted, where their keys come from, and which rules they meet."""
 
-from __future__ import annotations
-
 import hmac
 import json
 import ssl

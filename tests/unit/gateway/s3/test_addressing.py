@@ -1,7 +1,5 @@
 """Tests how bucket and key are extracted from a request."""
 
-from __future__ import annotations
-
 from urllib.parse import quote
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that pages equal a naive listing and need few queries."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from typing import NamedTuple
 

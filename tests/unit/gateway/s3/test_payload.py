@@ -1,7 +1,5 @@
 """Tests that every body framing decodes, and that the final read succeeds only after verification."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,7 +1,5 @@
 """Tests that other implementations' signatures verify, and that tampered requests do not (vectors/s3/make.py)."""
 
-from __future__ import annotations
-
 import json
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The console's load on a node is bounded, regardless of the number of viewers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests the bound on wrong secrets, with a virtual clock."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

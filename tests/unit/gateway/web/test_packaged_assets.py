@@ -1,7 +1,5 @@
 """Tests that a built package includes the dashboard's static files."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """One Raft node, message by message: the rare cases that the simulations in tests/sim seldom reach."""
 
-from __future__ import annotations
-
 import itertools
 import random
 

@@ -1,7 +1,5 @@
 """Who votes: how many, in which zones, and with how few changes."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 

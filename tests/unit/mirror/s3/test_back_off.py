@@ -1,7 +1,5 @@
 """Tests retries and the shared back-off, on a virtual clock."""
 
-from __future__ import annotations
-
 import heapq
 import random
 from types import SimpleNamespace

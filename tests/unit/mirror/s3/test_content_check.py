@@ -1,7 +1,5 @@
 """Tests that every checksum of a source is verified, and that none is taken for what it is not."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.mirror.s3.content_check import ContentCheck

@@ -1,7 +1,5 @@
 """Tests how another server's settings and listings are read."""
 
-from __future__ import annotations
-
 import json
 import sys
 from types import SimpleNamespace

@@ -1,8 +1,6 @@
 """Tests the audit schedule on a virtual clock: every change is covered, and passes pause in proportion to their cost.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 

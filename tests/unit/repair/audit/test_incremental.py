@@ -1,7 +1,5 @@
 """Tests the pure parts of the incremental audit: shard sets, verification rounds, and the share of time for walks."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests the scrub state file. Damage to it only causes extra work, and never marks a shard as verified."""
 
-from __future__ import annotations
-
 import os
 import random
 from pathlib import Path

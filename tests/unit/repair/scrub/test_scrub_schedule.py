@@ -1,7 +1,5 @@
 """Tests the scrub schedule on a virtual clock, with restarts and wall clock jumps."""
 
-from __future__ import annotations
-
 import math
 import random
 

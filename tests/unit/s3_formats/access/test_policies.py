@@ -1,7 +1,5 @@
 """Tests validation and evaluation of bucket policies."""
 
-from __future__ import annotations
-
 import json
 import time
 from typing import Any

@@ -1,7 +1,5 @@
 """A node spreads the blocks of stripes that share a leaf over its real disks."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from pathlib import Path

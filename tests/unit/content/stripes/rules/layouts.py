@@ -1,7 +1,5 @@
 """Clusters and stripes for tests of erasure coding."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 

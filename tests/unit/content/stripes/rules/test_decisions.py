@@ -1,7 +1,5 @@
 """Where the blocks of a stripe belong, and which of them are repaired."""
 
-from __future__ import annotations
-
 import pytest
 
 from p2pfs.content.stripes.rules.decisions import assess

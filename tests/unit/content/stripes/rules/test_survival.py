@@ -1,7 +1,5 @@
 """What a stripe survives, compared with trying every set of losses."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Hashable
 

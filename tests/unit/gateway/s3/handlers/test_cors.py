@@ -1,7 +1,5 @@
 """Tests parsing and matching of a bucket's CORS rules."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests that batched deletions equal sequential ones, and that listings resume after deleted entries."""
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Tests that paginated listings return every upload, however many a key has, in the order of initiation."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import cast

@@ -1,7 +1,5 @@
 """Tests that the concatenated pages of a version listing equal a naive listing."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Tests parsing of browser upload forms and evaluation of POST policies."""
 
-from __future__ import annotations
-
 import base64
 import json
 from datetime import UTC, datetime
