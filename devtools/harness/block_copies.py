@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 _HEADER = re.compile(rb"\xf7pk1(....)(.{8})([\x12\x1e]\x20.{32}|\x13\x40.{64})", re.DOTALL)
+MAX_HEADER_BYTES = 82
 _SUFFIXES = {0x12: "", 0x1E: ".blake3", 0x13: ".sha2-512"}
 
 
@@ -59,11 +60,15 @@ def _mark(pack: Path, header: bytes) -> bytes:
     return struct.pack(">I", zlib.crc32(bytes.fromhex(pack.stem) + header[:4] + bytes(4) + header[8:]) | 1)
 
 
-def records(pack: Path, data: bytes, start: int = 0) -> Iterator[BlockCopy]:
-    """Yield the records that are not marked as removed, in the bytes of a pack from `start`. They are not verified."""
+def records(pack: Path, data: bytes, start: int = 0, end: int | None = None) -> Iterator[BlockCopy]:
+    """Yield the records that are not marked as removed, in the bytes of a pack from `start`. They are not verified.
+
+    `end` is the length of the pack, if the bytes do not reach that.
+    """
+    room = len(data) if end is None else end - start
     for match in _HEADER.finditer(data):
         offset, size = struct.unpack(">II", match[2])
-        if offset == start + match.start() and match.end() + size <= len(data) and match[1] != _mark(pack, match[0]):
+        if offset == start + match.start() and match.end() + size <= room and match[1] != _mark(pack, match[0]):
             yield BlockCopy(match[3][2:].hex() + _SUFFIXES[match[3][0]], pack, size, start + match.end(), match[0])
 
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from devtools.harness.block_copies import BlockCopy, block_copies, records
+from devtools.harness.block_copies import MAX_HEADER_BYTES, BlockCopy, block_copies, records
 from devtools.sim import threads
 from devtools.sim.delays import DELAYS
 from devtools.sim.loop import LOOP
@@ -76,6 +76,15 @@ class Drive:
                     del self.blocks[block]
                 for observer in DRIVES.observers:
                     observer(self, block, bool(others))
+
+    def note_overwrite(self, name: str, size: int, written: range) -> None:
+        """Like `note_file`, but read only the records whose headers may have changed."""
+        near = range(max(0, written.start - MAX_HEADER_BYTES), written.stop + MAX_HEADER_BYTES)
+        with (path := self.path / name).open("rb") as file:
+            file.seek(near.start)
+            found = [it for it in records(path, file.read(len(near)), near.start, size) if it.offset > written.start]
+        others = (it for it in self._in_file.get(name, ()) if not written.start < it.offset <= near.stop)
+        self.note_file(name, size, [*others, *found])
 
     def rescan(self) -> None:
         """Find the blocks anew, after a change that the observers are not to hear of."""
@@ -230,7 +239,7 @@ class Drives:
         if offset >= size:
             drive.note_file(name, offset + count, records(Path(path), data, offset), is_appended=True)
         else:
-            self._note_change(path)
+            drive.note_overwrite(name, max(size, offset + count), range(offset, offset + count))
         return count
 
     def pwritev(self, fd: int, vectors: Iterable[memoryview], offset: int) -> int:
