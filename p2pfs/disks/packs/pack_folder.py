@@ -168,7 +168,7 @@ class PackFolder:
         """See `page_ranges.read`. Pending marks are not applied."""
         start, end = ranges[0][0], ranges[-1][0] + len(ranges[-1][1])
         with self._opened(pack, os.O_RDONLY) as fd, self.bad_sectors.reading(pack, pages_of(start, end - start)):
-            if self._read_ahead and not is_direct:
+            if self._read_ahead and not is_direct and max(len(it) for _, it in ranges) < pack_format.LARGE_BYTES:
                 self._read_ahead.note(fd, pack, start)
             return page_ranges.read(fd, ranges, is_direct)
 
