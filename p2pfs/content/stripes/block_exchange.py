@@ -134,12 +134,12 @@ class StripeExchange:
         peer.penalize(f"sent wrong bytes for {cid}")
         raise errors.Corrupt(f"{peer.member.name} sent bytes that are not {cid}")
 
-    def get_run(self, id: str, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
+    def get_run(self, id: str, slots: Sequence[tuple[CID, memoryview]], is_patient: bool = False) -> list[int]:
         """See `StripeSource.read_from`. Raises P2pfsError, also if the member is avoided or not quick."""
         if (peer := self.cluster.peer(id)).is_avoided:
             raise errors.NotFound(f"the blocks of {peer.member.name} are better read from their stripes")
         cids, views = [cid for cid, _ in slots], [view for _, view in slots]
-        return list(map(len, self._limited(id, False, lambda: peer.get_blocks("run", cids, views), len(slots))))
+        return list(map(len, self._limited(id, is_patient, lambda: peer.get_blocks("run", cids, views), len(slots))))
 
     def put(self, id: str, block: StripeBlock, is_patient: bool) -> Placed:
         """Store a verified block on a member. Raises P2pfsError."""

@@ -14,6 +14,7 @@ from p2pfs.disks.blocks import blockfile
 from p2pfs.disks.blocks.block_locks import BlockLocks
 from p2pfs.disks.datadir import disk_error, disk_errors
 from p2pfs.disks.index.pack_index import PackIndex
+from p2pfs.disks.index.pack_locations import MAX_SMALL_BYTES
 from p2pfs.disks.packs.pack_folder import shard_of_pack
 from p2pfs.disks.packs.pack_store import PackStore
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
@@ -22,7 +23,10 @@ log = logging.getLogger(__name__)
 
 SAMPLES = 8
 PROBES = 2
-"""How many packed blocks a listing of a shard checks. If one is gone, its whole pack is verified."""
+"""How many small packed blocks a listing of a shard checks. If one is gone, its whole pack is verified.
+
+A larger one would cost a seek of its own, and its pack is compared with its table.
+"""
 MAX_WARNINGS = 100
 DAMAGE_ERRNOS = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
 """The errors from an inode that is on a bad sector, fails its checksum, or is inconsistent."""
@@ -73,7 +77,7 @@ class Listing:
         self._packs.compare_tables(shard)
         files = self.files(shard)
         packed = self._packs.blocks(shard)
-        if not all(map(self._packs.stat, sorted(packed)[:PROBES])):
+        if not all(map(self._packs.stat, sorted(it for it in packed if packed[it] <= MAX_SMALL_BYTES)[:PROBES])):
             self._packs.resolve_doubts()
             packed = self._packs.blocks(shard)
         return {*files, *packed}

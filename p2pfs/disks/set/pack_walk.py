@@ -52,6 +52,8 @@ class PackWalk:
         self._total_bytes = max(1, sum(self._left_bytes.values()))
         self.lanes = [self._lane(disk, packs) for disk, packs in sizes.items()]
         """The steps that are left on each disk. Taking one blocks; whoever exhausts a lane removes it."""
+        self.read_ahead: dict[Iterator[Step], Step] = {}
+        """The step that was last taken from each lane, until it is carried out."""
 
     @property
     def share_left(self) -> float:

@@ -169,7 +169,8 @@ class Rebalancer:
     def copy(self, moves: list[Move], contents: Mapping[Multihash, bytes | memoryview]) -> int:
         """Make only the new copies of these moves, from verified contents. Returns the bytes written."""
         targets = {it: self._candidates(it, it.holders)[: it.copies] for it in reversed(moves)}
-        copies = [Copy(it.block, (), [disk for disk in to if disk not in it.holders]) for it, to in targets.items()]
+        held = {disk: held_by(disk, [it.block for it in moves]) for disk in set[Disk]().union(*targets.values())}
+        copies = [Copy(it.block, (), [disk for disk in to if it.block not in held[disk]]) for it, to in targets.items()]
         return sum(sum(it.values()) for it in copy_contents(copies, contents).values())
 
     def _plan(self, shard: int, blocks_on: Held, exceptions: Mapping[Multihash, int], replicated: Filter) -> ShardPlan:

@@ -30,7 +30,7 @@ from p2pfs.disks.set.disk_copies import (
     write_copies,
 )
 from p2pfs.disks.set.disk_set import DiskSet
-from p2pfs.disks.set.mounted_disk import DATA_DIR_ID, Disk
+from p2pfs.disks.set.mounted_disk import DATA_DIR_ID, Disk, on_each
 from p2pfs.formats.ipld.multihash import Multihash, shard_of
 
 Holders = Mapping[Multihash, Collection[Disk]]
@@ -91,6 +91,13 @@ class StripeDisks:
                 for block in present_on(disk, listed, renew):
                     found[block].append(disk.id)
         return [found[block] for block in blocks]
+
+    def pack_with(self, blocks: Sequence[Multihash]) -> list[Multihash]:
+        """Return in order the blocks of a pack that has one of these, preferably on a draining disk. May be empty."""
+        for disk in sorted(self._disks.readable(), key=lambda it: it.is_writable):
+            if (store := disk.store) and (place := next(filter(None, map(store.index.place, blocks)), None)):
+                return on_each([disk], lambda it: it.packs.listed_in_order(place.pack)).get(disk) or []
+        return []
 
     def read_groups(
         self, groups: Iterable[Sequence[Multihash]], buffers: SpareBuffers, use: Callable[[Multihash, memoryview], None]

@@ -406,6 +406,7 @@ class Audit(Worker):
     def _serve(self, request: AuditRequest) -> AuditReport:
         if not request.is_stop_check:
             work = AuditWork.WALK if request.is_walk else AuditWork.COMPARE
+            self.backlog.checks_files = True
             return self.passes.run(work, request.is_dry, True, request.empty_until_ms)
         try:
             return self._search_sole_replicas()

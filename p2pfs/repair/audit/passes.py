@@ -100,7 +100,6 @@ class Passes:
         A walk gives no grace to what was removed or written before `empty_until_ms`, but makes all other checks.
         """
         self._backlog.is_listing, self._empty_until_ms = is_listing, empty_until_ms
-        self._backlog.checks_files |= is_listing
         try:
             return self._try(work, is_dry, is_listing)
         except LiveIndexLost:

@@ -37,7 +37,7 @@ class Backlog:
         self.is_listing = False
         """Whether the running pass lists the disks, as `audit` by hand does."""
         self.checks_files = False
-        """For the audit of stripes: such a pass has caused its work, so it believes no index either."""
+        """For the audit of stripes: `audit` by hand has caused its work, so it believes no index either."""
         self.repinned = DirtyBlocks()
         """For the rebalancer: the live set has changed, so blocks that had no pin may need copies now."""
 

@@ -394,10 +394,19 @@ class DiskManager(Worker):
         return True
 
     def _copy_along(self, walk: PackWalk, lane: Iterator[Step]) -> None:
-        until = time.monotonic() + WALK_ROUND_S
-        while not self.disks.is_short and time.monotonic() < until and (step := self._next_step(walk, lane)):
+        """Write each step while the next one is read."""
+        def read() -> None:
+            if step := self._next_step(walk, lane):
+                walk.read_ahead[lane] = step
+
+        def write(step: Step) -> None:
             written_bytes = self._local.run(walk.rebalancer.copy, *step)
             self.mover.moved_bytes += written_bytes
+
+        until = time.monotonic() + WALK_ROUND_S
+        while lane in walk.lanes and not self.disks.is_short and time.monotonic() < until:
+            step = walk.read_ahead.pop(lane, None)
+            green.run_all("walk", [read, functools.partial(write, step)] if step else [read])
 
     def _next_step(self, walk: PackWalk, lane: Iterator[Step]) -> Step | None:
         ready = self.mover.ready_to_drain()

@@ -1,21 +1,28 @@
 """Checks a batch of stripes: finds their blocks, queues their repair, and moves this node's own blocks."""
 
-from collections.abc import Mapping, Set
+import functools
+import itertools
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any
 
+from p2pfs import green
 from p2pfs.cluster.own_disks import PresentDisks, present_disks
 from p2pfs.content.stripes.block_exchange import Located, StripeExchange
 from p2pfs.content.stripes.rules.decisions import Assessment, assess, count_stripe, total_counts
 from p2pfs.content.stripes.rules.placement import Host, Topology
 from p2pfs.content.stripes.rules.survival import Location, Locations, survival_of, weakest
 from p2pfs.disks.index.live_block import LiveBlock
+from p2pfs.disks.index.stripe_index import IndexedStripe
 from p2pfs.formats.ipld.multihash import shard_of
 from p2pfs.formats.stripes.status_records import StripeCounts, Survival
 from p2pfs.formats.stripes.stripe import Stripe
 from p2pfs.repair.audit.pending_changes import Backlog
+from p2pfs.repair.stripes.pack_follower import MANY_STRIPES, PackFollower
 from p2pfs.repair.stripes.stripe_mover import LocalView, StripeMover
 from p2pfs.repair.stripes.stripe_repair import Absences, StripeRepair, plan_repair
+
+CONCURRENT_MOVES = 16
 
 
 class StripeCheck:
@@ -26,12 +33,14 @@ class StripeCheck:
         self._backlog = backlog
         self._repair = repair
         self._mover = mover
+        self._follower = PackFollower(exchange.here)
 
     def run(self, topology: Topology, views: list[LocalView]) -> dict[Stripe, Result]:
         """Return the state of each stripe.
 
         Members are asked only about the live stripes that this node coordinates, or of which its own part is misplaced.
         """
+        views = self._arrange_along_packs(topology, views)
         results = {view.stripe: Result(view.stripe.shard) for view in views}
         me, present = self._cluster.id, present_disks(self._cluster, self._here.disks)
         live = [view for view in views if view.is_live]
@@ -61,14 +70,51 @@ class StripeCheck:
             self._move_own_blocks(topology, view, assessments.get(view.stripe), locations, result)
         return results
 
+    def _arrange_along_packs(self, topology: Topology, views: list[LocalView]) -> list[LocalView]:
+        """If many stripes are on the wrong disks, move them and their neighbours in order. Returns the new views."""
+        def look(stripes: Iterable[IndexedStripe]) -> list[LocalView]:
+            return here.local.run(lambda: [self._mover.view(topology, it) for it in stripes])
+
+        def may_go_on() -> bool:  # moves that run at once could overfill a disk
+            return not here.disks.is_short and (topology, disks) == (self._exchange.topology(), here.disks.topology())
+
+        def arrange_window(window: list[IndexedStripe]) -> int:
+            due = [it for it in look(window) if not it.is_arranged]
+            batches = itertools.batched(due, CONCURRENT_MOVES)
+            return sum(self._arrange_together(topology, it) for it in batches if may_go_on())
+
+        here, disks = self._here, self._here.disks.topology()
+        seeds = [IndexedStripe(it.stripe, it.is_live) for it in views if it.is_live and not it.is_arranged]
+        if len(seeds) < MANY_STRIPES or not may_go_on():
+            return views
+        for seed in seeds:
+            if may_go_on() and not look([seed])[0].is_arranged:
+                self._follower.follow(seed.stripe, arrange_window)
+        moved = {it.stripe: it for it in look(seeds)}
+        return [moved.get(it.stripe, it) for it in views]
+
+    def _arrange_together(self, topology: Topology, views: Sequence[LocalView]) -> int:
+        """Arrange stripes at once, so that they share syncs. Returns of how many a block has come or gone."""
+        def arrange(view: LocalView) -> None:
+            assessment = assess(topology, view.stripe, locations := before.of(view.stripe))
+            self._mover.arrange(topology, view, assessment.members, locations, not assessment.absent)
+
+        stripes = [it.stripe for it in views]
+        self._here.local.run(self._here.index.baseline.invalidate, {it.shard for it in stripes})
+        before = self._exchange.locate(topology, stripes, "index")
+        green.run_all("arrange", [functools.partial(arrange, it) for it in views])
+        after = self._exchange.locate(topology, stripes, "index")
+        return sum(before.of(it) != after.of(it) for it in stripes)
+
     def _locate(
         self, topology: Topology, members: Mapping[Stripe, list[str]], coordinated: set[Stripe], misplaced: set[Stripe]
     ) -> Located:
         """Find the blocks of both kinds of stripes. `members` has the planned member of each block.
 
         A member answers from its block index without reading its disks, but after a crash that index may list a file
-        that is gone, or lack one. So it is enough only to show that a stripe needs no work. Every repair and removal
-        follows a lookup of the files.
+        that is gone, or lack one. So the files are looked up of the stripes that seem to need work. If those are many,
+        the indexes are not the cause, and each lookup would take a seek from the repair. Then only the stripes that
+        seem lost are looked up. The remover always confirms the copies that it counts on.
         """
         def is_as_planned(stripe: Stripe) -> bool:
             """Each block is listed once, by its member, unless that is away."""
@@ -78,11 +124,13 @@ class StripeCheck:
 
         if self._backlog.checks_files:
             return self._exchange.locate(topology, coordinated | misplaced)
-        listed = self._exchange.locate(topology, coordinated - misplaced, "index")
+        listed = self._exchange.locate(topology, coordinated | misplaced, "index")
         suspect = misplaced | {stripe for stripe in coordinated if not is_as_planned(stripe)}
+        if len(suspect) >= MANY_STRIPES:
+            suspect = {it for it in suspect if sum(map(bool, listed.of(it))) < it.needed}
         suspect_blocks = {block for stripe in suspect for block in stripe.blocks}
         # What the indexes say of those is dropped, so another stripe with such a block has to ask its own members.
-        sharing = {stripe for stripe in coordinated if not suspect_blocks.isdisjoint(stripe.blocks)}
+        sharing = {stripe for stripe in coordinated | misplaced if not suspect_blocks.isdisjoint(stripe.blocks)}
         found = self._exchange.locate(topology, suspect | sharing)
         for block in listed.copies.keys() - suspect_blocks:
             found.copies[block] |= listed.copies[block]

@@ -13,7 +13,7 @@ from p2pfs.disks.packs import page_ranges
 from p2pfs.disks.packs.pack_folder import PackFolder
 from p2pfs.disks.set import pack_walk
 from p2pfs.metadata_copy.disk_copy import MetadataCopy
-from tests.sim.nodes.clusters import collect, leaves, read, start, store
+from tests.sim.nodes.clusters import LEAF_BYTES, collect, leaves, read, start, store
 
 pytestmark = pytest.mark.trouble
 
@@ -90,3 +90,69 @@ def test_steady_writes_do_not_update_the_copy_of_the_metadata_each_second(folder
     assert len(updates) <= 2 * 3
     gevent.sleep(2)
     assert all(any(b'"99"' in it.read_bytes() for it in drive.path.glob("metadata/cat*")) for drive in a.bays.values())
+
+
+def positions_of_new_blocks(drives):
+    """Return a list that gets, for each block that is written, the place of its stripe in the order of the store."""
+    def note(_, block, is_added):
+        if is_added and block in numbers:
+            order.append(numbers[block])
+
+    numbers, order = {}, []
+    for drive in drives:
+        large = [it for it in drive.blocks if drive.copy_of(it).size >= LEAF_BYTES]
+        numbers |= {it: at for at, it in enumerate(sorted(large, key=lambda it: drive.copy_of(it).offset))}
+    DRIVES.observers.append(note)
+    return order
+
+
+def replace_first_disk(cluster, machine):
+    machine.stop()
+    bay, drive = next(iter(machine.bays.items()))
+    cluster.remove_drive(machine, drive)
+    new = cluster.add_drive(machine)
+    machine.start()
+    until(lambda: machine.ask("forget_disk", str(bay)), "it is forgotten")
+    cluster.settle()
+    return new
+
+
+def jumps(order):
+    return sum(abs(after - before) > 48 for before, after in itertools.pairwise(order))
+
+
+def test_a_lost_disk_is_rebuilt_in_the_order_of_the_packs(folder):
+    (a,) = cluster = start(folder, [4], cluster__parity="3+1")
+    store(a, content := leaves(3 * 200))
+    cluster.settle()
+    order = positions_of_new_blocks(a.drives)
+    runs, singles = counting(page_ranges, "read"), counting(PackFolder, "read")
+    replace_first_disk(cluster, a)
+    assert len(order) == 200 and jumps(order) <= 10
+    assert len(runs) + len(singles) < 200, "each of the 600 blocks that are read would otherwise take two"
+    assert read(a, "file") == content
+
+
+def test_a_corrupt_block_does_not_spoil_a_rebuild_in_order(folder):
+    (a,) = cluster = start(folder, [4], cluster__parity="2+2", cluster__replicas="3")
+    store(a, content := leaves(2 * 64))
+    cluster.settle()
+    drive = list(a.bays.values())[1]
+    for copy in [it for it in map(drive.copy_of, drive.blocks) if it.size >= LEAF_BYTES][::32]:
+        with copy.path.open("r+b") as file:
+            file.seek(copy.offset + 1000)
+            file.write(b"rot")
+    new = replace_first_disk(cluster, a)
+    assert sum(size >= LEAF_BYTES for size in new.blocks.values()) == 64
+    assert read(a, "file") == content
+
+
+def test_a_drain_moves_stripes_in_the_order_of_the_packs(folder):
+    (a,) = cluster = start(folder, [4], cluster__parity="2+1")
+    store(a, content := leaves(2 * 260))
+    cluster.settle()
+    bay, drive = next(iter(a.bays.items()))
+    order = positions_of_new_blocks([drive])
+    a.cli("disk", "drain", "--wait", bay)
+    assert len(order) > 150 and jumps(order) <= 10
+    assert read(a, "file") == content
