@@ -18,8 +18,6 @@ Range = tuple[int, memoryview]
 _Transfer = Callable[[int, list[memoryview], int], int]
 MAX_VECTORS = 1024
 """IOV_MAX."""
-ADVICE_BYTES = 128 * 1024
-"""The kernel cuts each advice down to a disk's read-ahead, whose default this is."""
 MAX_EXTENT_BYTES = 4 * 1024 * 1024
 """On a full Btrfs, compaction has to move all of an extent with the space of its reserve."""
 
@@ -84,10 +82,6 @@ def read(fd: int, ranges: Sequence[Range], is_direct: bool) -> int:
     pages = _Pages(ranges)
     if is_direct:
         _bypass_cache(fd)
-    else:  # the kernel would read it piecemeal, with other readers' seeks in between, and then beyond its end
-        os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
-        for at in range(pages.start, pages.end, ADVICE_BYTES):
-            os.posix_fadvise(fd, at, min(ADVICE_BYTES, pages.end - at), os.POSIX_FADV_WILLNEED)
     end = pages.transfer(os.preadv, fd, MAX_VECTORS)
     for view, scratch in pages.copies:
         view[:] = scratch

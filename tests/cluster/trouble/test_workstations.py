@@ -1,5 +1,6 @@
 """A lab on real nodes: servers, and workstations that are switched off, suspended or given another address."""
 
+import collections
 import os
 import random
 import shutil
@@ -45,6 +46,16 @@ def layout(nodes):
     return {(it.name, block) for it in nodes for block in DiskCensus().disk(it.data_dir).blocks}
 
 
+def settled_layout(cluster):
+    """A copy that stood in for a slow member is removed some time after the cluster is healthy."""
+    def without_surplus():
+        found = layout(cluster)
+        return {*collections.Counter(block for _, block in found).values()} == {2, len(cluster.nodes)} and found
+
+    await_healthy(*cluster)
+    return wait_until(without_surplus, 120, "each leaf has two copies, and each branch one on every member")
+
+
 def test_three_servers_do_without_four_workstations(tmp_path):
     cluster = Cluster(tmp_path, 7, cluster__replicas="2", storage__gc_grace="1s", repair__out_after="5s")
     servers, desks = cluster.nodes[:3], cluster.nodes[3:]
@@ -57,11 +68,9 @@ def test_three_servers_do_without_four_workstations(tmp_path):
         s3.create_bucket(Bucket="lab")
         s3.put_object(Bucket="lab", Key="day", Body=(content := random.Random(1).randbytes(8 * MIB)))
         kept = store(desks[0], "kept")
-        await_healthy(*cluster)
-        stays = layout(cluster)
+        stays = settled_layout(cluster)
         store(desks[1], "removed")
-        await_healthy(*cluster)
-        evening = layout(cluster)
+        evening = settled_layout(cluster)
         assert {name for name, _ in stays} == {it.name for it in cluster}, "all hold something"
 
         for desk in desks[:2]:
