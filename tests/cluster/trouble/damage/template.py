@@ -12,7 +12,7 @@ from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.raft import await_voters
 from p2pfs import Client
 from p2pfs.catalog.catalog_dump import write_snapshot
-from p2pfs.disks.datadir import WITH_LEDGER, has_feature
+from p2pfs.disks.datadir import FORMAT_FILE, WITH_LEDGER, WITH_PACKS, has_feature
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.health.capacity_trend import SpaceSample
 from p2pfs.health.event_history import Event
@@ -61,11 +61,15 @@ class Template:
                 "storage.disks": ",".join(map(str, self.disks)), "storage.disk_timeout": "60s", "storage.gc_grace": "1s"
             }
             self.cluster[0].options["s3.master_key_file"] = str(folder / "master-keys")  # outlives `data_dir`
+            # As in 0.9, so that the first content leaves block files beside the packs.
+            _write(self.cluster[0].data_dir / FORMAT_FILE, b"%d\n" % (1 + WITH_PACKS))
         self._folders = [*(node.data_dir for node in self.cluster), *self.disks]
         self.content = Content(folder, "2+1" if max(size, disks) >= 3 else "")
         with self.cluster:
             self.cluster[0].cli("recovery-kit", str(folder / "kit"))
             self.content.write_first(self.cluster[0])
+            if disks:
+                self.cluster[0].cli("disk", "upgrade")
             self.older = self._stop_both_ways()
             self.cluster.start()
             self.content.write_second(self.cluster[0])
