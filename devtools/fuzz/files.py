@@ -20,9 +20,11 @@ from p2pfs.cluster.swim.member import Member
 from p2pfs.cluster.verbs import Table
 from p2pfs.config import loading
 from p2pfs.config.options import ALL_OPTIONS, Config
+from p2pfs.disks import layout
 from p2pfs.disks.index.pack_locations import Place, record_bytes
-from p2pfs.disks.packs import pack_format
+from p2pfs.disks.packs import pack_format, pack_table
 from p2pfs.disks.packs.pack_format import Window
+from p2pfs.disks.packs.pack_table import Contents
 from p2pfs.formats.ipld.multihash import SHA2_256, matches, multihash
 from p2pfs.formats.json_records import decode, encode
 from p2pfs.formats.source_notes import SourceNotes
@@ -151,6 +153,25 @@ def check_pack(window: Window) -> None:
         assert 0 <= offset - end <= pack_format.MAX_PADDING_BYTES
         end = offset + size
     assert end == window.end
+
+
+def parse_table(data: bytes) -> Contents | None:
+    """Parse these bytes as a pack, and then as the listing in a table whose header and hash are intact."""
+    pack_table.parse(bytes(6), len(data), lambda offset: data[offset:])
+    count, listing = int.from_bytes(data[:1]), data[1:]
+    name, content = multihash(SHA2_256, listing), bytes(count * pack_table.MARK_BYTES) + listing + count.to_bytes(4)
+    place = pack_format.place_after(bytes(6), 0, name, len(content) + 4)
+    header = pack_format.header(name, place, pack_format.removal_mark(name, place))
+    pack = bytes(place.offset) + header + content + place.offset.to_bytes(4)
+    return pack_table.parse(bytes(6), len(pack), lambda offset: pack[offset:])
+
+
+def check_table(table: Contents | None) -> None:
+    """Check that a table names only what an index can hold, and that its entries can be marked."""
+    if table is not None:
+        assert all(layout.parse_name(layout.block_name(block)) == block for block, _ in table.entries)
+        assert table.live() == table.entries and not table.has_damaged_mark()
+        assert not table._replace(marks=table.with_marks(range(2**32))).has_damaged_mark()
 
 
 def parse_invitation(text: bytes) -> InvitationToken:

@@ -471,6 +471,7 @@ TARGETS: dict[str, Target] = {
         Target("starts", lambda data: parse_starts(add_checksum(data)), (), words=("sequence", "stamp", *_JSON)),
         Target("settings", lambda data: parse_settings(add_checksum(data)), (), words=("settings", *_JSON)),
         Target("pack", files.parse_pack, (), files.check_pack, ("\xf7pk1", "\x12 ", "\x13@", "\x1e "), 16384),
+        Target("pack-table", files.parse_table, (), files.check_table, ("\xf7pk1", "\x12 ", "\x13@", "\x1e ")),
         Target("capacity", CAPACITY.parse, ()),
         Target("history", HISTORY.parse, ()),
         Target("clock", parse_checkpoint, (), max_bytes=64),

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from p2pfs.disks.index.pack_locations import PackId, Place, record_bytes
 from p2pfs.disks.packs import pack_format
-from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, matches, multihash
+from p2pfs.formats.ipld.multihash import DIGEST_SIZES, SHA2_256, Multihash, matches, multihash
 from p2pfs.protocol.wire import MAX_BLOCK
 
 Entry = tuple[Multihash, Place]
@@ -96,7 +96,7 @@ def parse(pack: PackId, end: int, read_from: Callable[[int], bytes]) -> Contents
 
 def _entries(pack: PackId, listing: bytes) -> list[Entry]:
     entries, at = [], 0
-    while (name := at + _PLACE.size) + 2 <= len(listing):
+    while (name := at + _PLACE.size) + 2 <= len(listing) and DIGEST_SIZES.get(listing[name]) == listing[name + 1]:
         place, at = Place(pack, *_PLACE.unpack_from(listing, at)), name + 2 + listing[name + 1]
         entries.append((listing[name:at], place))
-    return entries
+    return entries if at == len(listing) else []
