@@ -1,10 +1,11 @@
-"""Appends blocks to the open pack of a disk. Writers that arrive during a sync share the next one."""
+"""Appends blocks to the open pack of a disk. Writers that arrive before a sync has begun share it."""
 
 import collections
 import contextlib
 import errno
 import threading
-from collections.abc import Iterable, Sequence
+import time
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -13,7 +14,7 @@ from p2pfs.disks.device_reads import whole_pages
 from p2pfs.disks.index.pack_index import PackIndex
 from p2pfs.disks.index.pack_locations import PackId, Place, record_bytes
 from p2pfs.disks.packs import pack_format, pack_table
-from p2pfs.disks.packs.pack_folder import DoesNotFit, PackFolder
+from p2pfs.disks.packs.pack_folder import DoesNotFit, PackFolder, Write
 from p2pfs.disks.packs.page_ranges import Range
 from p2pfs.formats.ipld.multihash import Multihash
 
@@ -23,12 +24,12 @@ MIN_PACKS_PER_DISK, MAX_PACK_BYTES = 64, 1024**3
 """Then it is larger: the index keeps each pack in memory, and a new index costs a seek for each."""
 PACK_RECORDS = 16384
 """A pack with this many records is full too, so that its table stays small; but not while it `is_small`."""
-MAX_GROUP_BYTES = 32 * 1024 * 1024
-"""One write takes no more requests beyond this, so that a slow disk does not seem to hang."""
+MAX_GROUP_BYTES, MAX_GROUP_S = 48 * 1024 * 1024, 1.0
+"""One sync takes no more requests beyond these, so that a slow disk does not seem to hang."""
 MAX_PREALLOCATED_BYTES, MAX_PREALLOCATED_SHARE = 64 * 1024 * 1024, 1 / 256
 """The share is of the free space, which looks smaller by that much."""
 MIN_LINGER_S, MAX_LINGER_S = 0.002, 0.1
-"""A write waits for another writer for as long as the last sync took, unless that was quicker than a seek."""
+"""A sync waits for another writer for as long as the last sync took, unless that was quicker than a seek."""
 
 
 def is_small(size: int) -> bool:
@@ -44,6 +45,10 @@ class NewRecord(NamedTuple):
     renewed_ns: int = 0
     old: Place | None = None
     """The record that it replaces, and whose lease it keeps."""
+
+
+def _has_large(records: Iterable[NewRecord]) -> bool:
+    return any(len(it.data) >= pack_format.LARGE_BYTES for it in records)
 
 
 @dataclass
@@ -83,7 +88,7 @@ class Appender:
         self._arrived = threading.Condition(queue_lock := threading.Lock())
         self._served = threading.Condition(queue_lock)
         self._expected, self._sync_s = 0, 0.0
-        """The writers that the last write has served or kept waiting, and how long its sync took."""
+        """The writers that the last sync has served or kept waiting, and how long its sync took."""
         self._open: _OpenPack | None = None
         self.finished: set[PackId] = set()
         """The packs that have got their tables. `Removals` takes them."""
@@ -121,10 +126,8 @@ class Appender:
             self._arrived.notify()
         while self._await_turn(request):
             try:
-                self._linger()
                 with self.lock:
-                    self._commit(group := self._take_group())
-                self._expected = len(group) + len(self._waiting)
+                    self._commit()
             finally:
                 with self._served:
                     self._has_leader = False
@@ -141,37 +144,79 @@ class Appender:
             self._has_leader = True
             return True
 
-    def _linger(self) -> None:
-        """Wait for the writers that were just served, which usually come back. Otherwise they would take turns with
-        those that waited meanwhile, and each sync would serve half of them.
-        """
-        with self._arrived:
-            while self._sync_s >= MIN_LINGER_S and len(self._waiting) < self._expected:
-                is_full = sum(it.size for it in self._waiting) >= MAX_GROUP_BYTES
-                if is_full or not self._arrived.wait(min(self._sync_s, MAX_LINGER_S)):
-                    return
-
-    def _take_group(self) -> list[_Request]:
-        group, size = [], 0
-        while self._waiting and size < MAX_GROUP_BYTES:
-            group.append(request := self._waiting.popleft())
-            size += request.size
-        return group
-
-    def _commit(self, group: list[_Request]) -> None:
+    def _commit(self) -> None:
+        group = [self._waiting.popleft()]
         outcome: OSError | None = OSError(errno.EINTR, "another thread has failed to write it")
         try:
-            self._write([record for it in group for record in it.records])
+            self._write(group)
             outcome = None
         except OSError as error:
             outcome = error
         finally:
             for it in group:
                 it.error, it.is_done = outcome, True
+            self._expected = len(group) + len(self._waiting)
 
-    def _write(self, records: list[NewRecord]) -> None:
+    def _gather(self, group: list[_Request]) -> Iterator[list[NewRecord]]:
+        """Yield the records of each write, and add their requests to the group, until it is time to sync.
+
+        On a hard disk, a sync costs two seeks, and a write behind the last one none. Small records wait for a large
+        one or for the sync, since the page cache would write them after the large ones that follow.
+        """
+        records, size, until = list(group[0].records), group[0].size, time.monotonic() + MAX_GROUP_S
+        while True:
+            while self._waiting and size < MAX_GROUP_BYTES:
+                group.append(request := self._waiting.popleft())
+                records += request.records
+                size += request.size
+            if _has_large(records):
+                yield records
+                records = []
+            if size >= MAX_GROUP_BYTES or time.monotonic() > until or not self._await_writer(len(group)):
+                break
+        if records:
+            yield records
+
+    def _await_writer(self, gathered: int) -> bool:
+        """Return whether another writer has come. Those that the last sync has served usually come back, and are
+        awaited. Otherwise they would take turns with those that waited meanwhile, and each sync would serve half.
+        """
+        if self._sync_s < MIN_LINGER_S:
+            return False
+        with self._arrived:
+            wait_s = min(self._sync_s, MAX_LINGER_S) if gathered < self._expected else 0.0
+            return bool(self._arrived.wait_for(lambda: self._waiting, wait_s))
+
+    def _write(self, group: list[_Request]) -> None:
         pack, self._open = self._pack_with_room(), None  # until the write has succeeded
-        start, has_large = pack.size, any(len(it.data) >= pack_format.LARGE_BYTES for it in records)
+        start = end = pack.size
+        placed: list[tuple[NewRecord, Place]] = []
+
+        def writes() -> Iterator[Write]:
+            nonlocal end
+            for records in self._gather(group):
+                write, places, end = self._lay_out(pack, end, records)
+                placed.extend(zip(records, places, strict=True))
+                yield write
+
+        try:
+            self._sync_s = self._folder.append(pack.id, start, writes())
+        except DoesNotFit:
+            self._open = pack  # there may be no inode for another
+            raise
+        index, drops = self._index, self._index.drops
+        indexed = [index.repoint(it.block, it.old, new, it.renewed_ns) for it, new in placed]
+        index.add_hollow(pack.id, end - start - sum(record_bytes(it.block, new.size) for it, new in placed))
+        if not (all(indexed) and index.resize(pack.id, start, end) and drops == index.drops):
+            index.doubt(pack.id)
+        pack.entries += ((it.block, new) for it, new in placed)
+        self._open, pack.size = pack, end
+        if not start:
+            self._folder.reserve.fill()
+
+    def _lay_out(self, pack: _OpenPack, start: int, records: list[NewRecord]) -> tuple[Write, list[Place], int]:
+        """Return the write that appends records at `start`, their places, and the pack's length afterwards."""
+        has_large = _has_large(records)
         is_direct = self._is_direct and has_large
         places, ranges, end = [], list[Range](), whole_pages(start) if is_direct else start
         for it in records:
@@ -181,20 +226,7 @@ class Appender:
         end = whole_pages(end) if is_direct else end
         if has_large and end > pack.allocated_bytes:
             self._preallocate(pack, end)
-        try:
-            self._sync_s = self._folder.append(pack.id, start, ranges, is_direct)
-        except DoesNotFit:
-            self._open = pack  # there may be no inode for another
-            raise
-        index, drops = self._index, self._index.drops
-        indexed = [index.repoint(it.block, it.old, new, it.renewed_ns) for it, new in zip(records, places, strict=True)]
-        index.add_hollow(pack.id, end - start - sum(record_bytes(it.block, len(it.data)) for it in records))
-        if not (all(indexed) and index.resize(pack.id, start, end) and drops == index.drops):
-            index.doubt(pack.id)
-        pack.entries += zip((it.block for it in records), places, strict=True)
-        self._open, pack.size = pack, end
-        if not start:
-            self._folder.reserve.fill()
+        return Write(start, ranges, is_direct), places, end
 
     def _pack_with_room(self) -> _OpenPack:
         if (pack := self._open) is not None:
@@ -220,7 +252,7 @@ class Appender:
             if self.packing < Packing.ALL or not self._is_unchanged(pack):
                 return
             if table := pack_table.encode(pack.id, pack.size, pack.entries, pack.removed):
-                self._folder.append(pack.id, pack.size, [(pack.size, memoryview(table))])
+                self._folder.append(pack.id, pack.size, [Write(pack.size, [(pack.size, memoryview(table))])])
                 self._index.add_hollow(pack.id, len(table))
                 if not self._index.resize(pack.id, pack.size, pack.size + len(table)):
                     self._index.doubt(pack.id)

@@ -11,6 +11,7 @@ import struct
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from posix import close  # the patched os.close makes another system call
+from typing import NamedTuple
 
 from p2pfs.base import linux
 from p2pfs.disks import device_reads, layout
@@ -29,6 +30,8 @@ RESERVE_BYTES = 512 * 1024
 COPY_ON_WRITE_RESERVE_BYTES = 20 * 1024 * 1024
 """Btrfs frees an extent only when all of it is cut off, and a whole pack may be one."""
 READ_AHEAD_BYTES, MIN_STREAK = 1024 * 1024, 3
+ADVICE_BYTES = 128 * 1024
+"""The kernel cuts each advice down to a disk's read-ahead, whose default this is."""
 _NAME = re.compile(rf"[0-9a-f]{{{2 * ID_BYTES}}}\.pack")
 _UNREADABLE = b"(unread)" * (PAGE_BYTES // 8)
 """Stands for a page that cannot be read. Zeros would let a block of zeros seem intact."""
@@ -100,6 +103,18 @@ class ReadAhead:
             os.posix_fadvise(fd, start, READ_AHEAD_BYTES, os.POSIX_FADV_WILLNEED)
 
 
+class Write(NamedTuple):
+    """One system call of an append."""
+
+    start: int
+    """The length of the pack before it."""
+    ranges: Sequence[Range]
+    is_direct: bool = False
+    """Then the ranges must begin in a new page, and the pack ends with a whole one. So no direct write meets a mark on
+    its way through the cache.
+    """
+
+
 class DoesNotFit(OSError):
     """The file system has refused a write for lack of space."""
 
@@ -168,7 +183,9 @@ class PackFolder:
         """See `page_ranges.read`. Pending marks are not applied."""
         start, end = ranges[0][0], ranges[-1][0] + len(ranges[-1][1])
         with self._opened(pack, os.O_RDONLY) as fd, self.bad_sectors.reading(pack, pages_of(start, end - start)):
-            if self._read_ahead and not is_direct and max(len(it) for _, it in ranges) < pack_format.LARGE_BYTES:
+            if not is_direct and any(len(it) >= pack_format.LARGE_BYTES for _, it in ranges):
+                _request_at_once(fd, start, end)
+            elif self._read_ahead and not is_direct:
                 self._read_ahead.note(fd, pack, start)
             return page_ranges.read(fd, ranges, is_direct)
 
@@ -257,19 +274,23 @@ class PackFolder:
         sync_folder(self.folder)
         sync_folder(self._root)
 
-    def append(self, pack: PackId, size: int, ranges: Sequence[Range], is_direct: bool = False) -> float:
-        """Durably add to a pack of this size, and return the seconds that the sync took.
+    def append(self, pack: PackId, size: int, writes: Iterable[Write]) -> float:
+        """Durably add to a pack of this size, and return the seconds that the one sync took.
 
-        If it `is_direct`, the ranges must begin in a new page, and the pack then ends with a whole one. So no direct
-        write meets a mark on its way through the cache. After an error other than DoesNotFit, the pack may get no more.
+        Each write is taken when the one before has ended. After an error other than DoesNotFit, the pack may get no
+        more.
         """
         with self._opened(pack, os.O_WRONLY) as fd:
-            is_written = False
+            is_written, was_direct = False, False
             try:
-                if is_direct:
-                    page_ranges.write(fd, ranges, separates_blocks=is_copy_on_write(self.folder))
-                else:
-                    _write_cached(fd, size, ranges, self.folder)
+                for start, ranges, is_direct in writes:
+                    if is_direct:
+                        page_ranges.write(fd, ranges, separates_blocks=is_copy_on_write(self.folder))
+                    else:
+                        if was_direct:
+                            device_reads.set_direct(fd, False)
+                        _write_cached(fd, start, ranges, self.folder)
+                    was_direct = is_direct
                 is_written, begin = True, time.monotonic()
                 os.fdatasync(fd)
                 return time.monotonic() - begin
@@ -356,6 +377,13 @@ class PackFolder:
             os.truncate(self.path(pack), size)
         else:
             os.unlink(self.path(pack))
+
+
+def _request_at_once(fd: int, start: int, end: int) -> None:
+    """Otherwise the kernel reads a range piecemeal, with other readers' seeks in between, and then beyond its end."""
+    os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_RANDOM)
+    for at in range(start, end, ADVICE_BYTES):
+        os.posix_fadvise(fd, at, min(ADVICE_BYTES, end - at), os.POSIX_FADV_WILLNEED)
 
 
 def _write_cached(fd: int, size: int, ranges: Sequence[Range], folder: str) -> None:

@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.disks.packs import appender, pack_folder
 from p2pfs.disks.packs.compaction import MAX_SMALL_PACKS, worth_compacting
@@ -203,9 +204,9 @@ def test_writers_removers_compaction_and_the_scrub_at_once(disk, monkeypatch):
 
 
 def test_writers_that_come_back_share_the_next_sync(disk, monkeypatch):
-    def append(self, pack, size, ranges, *args):
-        real(self, pack, size, ranges, *args)
-        groups.append(len(ranges) // 2)
+    def append(self, pack, size, writes):
+        real(self, pack, size, writes := list(writes))
+        groups.append(sum(len(it.ranges) for it in writes) // 2)
         return 5.0
 
     def write(blocks):
@@ -215,10 +216,34 @@ def test_writers_that_come_back_share_the_next_sync(disk, monkeypatch):
     groups, real = [], pack_folder.PackFolder.append
     monkeypatch.setattr(pack_folder.PackFolder, "append", append)
     monkeypatch.setattr(appender, "MAX_LINGER_S", 5.0)
+    monkeypatch.setattr(appender, "MAX_GROUP_S", 60.0)
     disk.store.packs._appender._expected, disk.store.packs._appender._sync_s = 4, 5.0
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(write, [disk.new(5) for _ in range(4)]))
     assert groups == [4] * 5
+
+
+@pytest.mark.parametrize("size", [100, LARGE_BYTES])
+def test_a_writer_that_arrives_during_a_write_shares_its_sync(disk, monkeypatch, size):
+    def pwritev(*args):
+        if not late:
+            late.append(threads.submit(disk.store.put, *second))
+            wait_until(lambda: writer._waiting, 30, "the second writer waits")
+        return real(*args)
+
+    disk.put(1)
+    first, second = (blocks := disk.new(1, LARGE_BYTES) | disk.new(1, size)).items()
+    writer, late, real, syncs = disk.store.packs._appender, [], os.pwritev, []
+    writer._sync_s = appender.MIN_LINGER_S
+    monkeypatch.setattr(appender, "MAX_GROUP_S", 60.0)
+    monkeypatch.setattr(os, "pwritev", pwritev)
+    monkeypatch.setattr(os, "fdatasync", lambda fd: syncs.append(os.fstat(fd).st_size))
+    with ThreadPoolExecutor(1) as threads:
+        disk.store.put(*first)
+    assert late[0].result() and syncs == [disk.packs[-1].stat().st_size]
+    monkeypatch.undo()
+    disk.blocks |= blocks
+    disk.check()
 
 
 def test_only_reads_in_order_get_read_ahead(disk, monkeypatch):
