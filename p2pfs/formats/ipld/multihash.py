@@ -12,7 +12,7 @@ import functools
 import hashlib
 from collections.abc import Sequence
 
-import blake3
+lazy import blake3
 
 from p2pfs import errors
 from p2pfs.formats.ipld import varint
