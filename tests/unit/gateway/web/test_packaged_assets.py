@@ -13,7 +13,6 @@ ROOT = Path(__file__).parents[4]
 
 @pytest.mark.trouble
 def test_an_installed_copy_has_the_pages(tmp_path: Path) -> None:
-    pytest.importorskip("setuptools")
     command = [sys.executable, "setup.py", "-q", "build_py", "--build-lib", str(tmp_path)]
     subprocess.run(command, cwd=ROOT, check=True, capture_output=True, timeout=120)
     installed = files_in(tmp_path / "p2pfs/gateway/web/pages")
