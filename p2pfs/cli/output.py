@@ -284,7 +284,8 @@ class Stall:
 def notes(error: BaseException | None) -> Iterator[str]:
     """Yield the notes attached to an exception and to its chain of causes."""
     while error is not None:
-        yield from getattr(error, "__notes__", ())
+        # Python adds its own if a timeout or Ctrl-C happens to interrupt an import.
+        yield from (it for it in getattr(error, "__notes__", ()) if not it.startswith("lazy import of "))
         error = error.__cause__ or error.__context__
 
 

@@ -1,6 +1,7 @@
 """Tests that `--timeout` ends any wait (node, pipe or terminal), and EOF at the passphrase prompt."""
 
 import fcntl
+import importlib
 import os
 import pty
 import subprocess
@@ -10,6 +11,7 @@ import threading
 import pytest
 
 from p2pfs import Client, errors
+from p2pfs.cli.output import notes
 from p2pfs.protocol import wire
 from tests.unit.cli.runner import WAIT_S, Runner
 from tests.unit.client.fake_node import ClientClosed, FakeConnection, FakeNode, random_bytes
@@ -108,3 +110,13 @@ def _feed(sink: int) -> None:
                 pass
         except BrokenPipeError:
             pass
+
+
+def test_a_timeout_during_an_import_gets_no_note_about_it(tmp_path, monkeypatch):
+    (tmp_path / "interrupted.py").write_text("error = TimeoutError(); error.add_note('ours'); raise error")
+    (tmp_path / "importing.py").write_text("lazy import interrupted\ninterrupted.name")
+    (tmp_path / "command.py").write_text("lazy import importing\nimporting.name")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(TimeoutError) as caught:
+        importlib.import_module("command")
+    assert len(caught.value.__notes__) > 1 and list(notes(caught.value)) == ["ours"]
