@@ -13,6 +13,7 @@ from typing import Literal, NamedTuple
 from p2pfs import errors
 from p2pfs.access.key_format import ACCESS_KEY
 from p2pfs.access.principal import Principal
+from p2pfs.base import base64url
 from p2pfs.formats.json_records import decode
 
 PREFIX = "p2pfs-session-"
@@ -71,8 +72,8 @@ def issue(key: bytes, claims: Claims, policy: str = "") -> Session:
     body = f"{json.dumps(claims._asdict(), separators=(',', ':'))}\n{policy}".encode()
     mac, id, secret = (hmac.digest(key, purpose + body, "sha256") for purpose in (b"mac ", b"id ", b"secret "))
     return Session(
-        claims, policy, "ASIA" + base64.b32encode(id[:10]).decode(), base64.urlsafe_b64encode(secret[:30]).decode(),
-        PREFIX + base64.urlsafe_b64encode(body + mac).decode().rstrip("="),
+        claims, policy, "ASIA" + base64.b32encode(id[:10]).decode(), base64url.encode(secret[:30]),
+        PREFIX + base64url.encode(body + mac),
     )
 
 
@@ -81,7 +82,7 @@ def parse(token: str) -> tuple[Claims, str]:
     if not (token.startswith(PREFIX) and token.isascii() and len(token) <= MAX_TOKEN_CHARS):
         raise _invalid()
     try:
-        body = base64.urlsafe_b64decode(token.removeprefix(PREFIX) + "==")[:-_MAC_BYTES]
+        body = base64url.decode(token.removeprefix(PREFIX))[:-_MAC_BYTES]
         line, _, policy = body.decode().partition("\n")
         claims = decode(Claims, json.loads(line), strict=True)  # a later version's claim may be a restriction
     except (ValueError, RecursionError, errors.ProtocolError):

@@ -1,6 +1,5 @@
 """Handles PAGE and PINS, which list pins or distinct names, and VERSIONS, which lists the versions of a name."""
 
-import base64
 import itertools
 import json
 import time
@@ -9,6 +8,7 @@ from dataclasses import dataclass
 from itertools import chain, pairwise
 
 from p2pfs import errors
+from p2pfs.base import base64url
 from p2pfs.catalog import pin_versions
 from p2pfs.catalog.anti_entropy import AntiEntropy
 from p2pfs.catalog.pin_versions import check_pattern
@@ -187,13 +187,13 @@ def _sort_key(pin: Pin) -> tuple[int, bytes, str]:
 
 def _encode_cursor(pin: Pin) -> str:
     """Encode a cursor that continues the listing after this pin."""
-    return base64.urlsafe_b64encode(json.dumps([pin.stamp, str(pin.cid), pin.name]).encode()).decode("ascii")
+    return base64url.encode(json.dumps([pin.stamp, str(pin.cid), pin.name]).encode())
 
 
 def _decode_cursor(text: str) -> Pin:
     """Decode a cursor from `_encode_cursor` into a pin with only the fields that queries use. Raises UsageError."""
     try:
-        stamp, cid, name = decode(tuple[Count, CID, str], json.loads(base64.urlsafe_b64decode(text)))
+        stamp, cid, name = decode(tuple[Count, CID, str], json.loads(base64url.decode(text)))
         name.encode("utf-8")
         return Pin(cid, name, 0, None, 0, 0, 0, stamp, "")
     except (ValueError, RecursionError, errors.ProtocolError):

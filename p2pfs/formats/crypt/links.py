@@ -7,12 +7,11 @@
 KEY (32 bytes) and SALT (16 bytes) are base64url without padding. A node may see only the part before the `#`.
 """
 
-import base64
-import binascii
 import re
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.base import base64url
 from p2pfs.formats.crypt import AROUND, SCHEME
 from p2pfs.formats.crypt.keys import ROOT_SALT_BYTES
 from p2pfs.formats.crypt.segments import KEY_BYTES
@@ -66,7 +65,7 @@ class EncryptedLink(NamedTuple):
         return SCHEME + "/".join((str(self.cid), *self.path))
 
     def __str__(self) -> str:
-        value = base64.urlsafe_b64encode(self.value).decode("ascii").rstrip("=")
+        value = base64url.encode(self.value)
         head = {"link": "k=", "key-file": "f=", "passphrase": f"p={self.log_n}."}[self.kind]
         return f"{self.public}#{head}{value}"
 
@@ -76,10 +75,10 @@ class EncryptedLink(NamedTuple):
 
 def _decode(text: str, size: int) -> bytes:
     try:
-        value = base64.urlsafe_b64decode(text + "=" * (-len(text) % 4))
-    except (binascii.Error, ValueError):
+        value = base64url.decode(text)
+    except ValueError:
         value = b""
     # Accept only the canonical encoding, or unused bits would give one key several links.
-    if len(value) != size or base64.urlsafe_b64encode(value).decode("ascii").rstrip("=") != text:
+    if len(value) != size or base64url.encode(value) != text:
         raise errors.UsageError(f"expected {size} bytes of base64url after the #; the link was cut or mistyped")
     return value

@@ -3,12 +3,12 @@
 One opaque cursor pages through several of them, one after the other.
 """
 
-import base64
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.base import base64url
 from p2pfs.buckets.folder_scan import MAX_WORK, fold, has_words, name_before, position_after, subfolder_of
 from p2pfs.buckets.names import SCHEME
 from p2pfs.buckets.rows import OBJECT, BucketInfo, parse_object
@@ -33,7 +33,7 @@ MAX_HIDDEN_PAGES, HIDDEN_PAGE_ROWS = 10, 1000
 
 def encode_cursor(source: str, position: str) -> str:
     """Encode the name of a source, which has no space, and a position in it."""
-    return base64.urlsafe_b64encode(f"{source} {position}".encode("utf-8", "surrogateescape")).decode()
+    return base64url.encode(f"{source} {position}".encode("utf-8", "surrogateescape"))
 
 
 def decode_cursor(cursor: str | None) -> tuple[str, str]:
@@ -41,7 +41,7 @@ def decode_cursor(cursor: str | None) -> tuple[str, str]:
     if not cursor:
         return "", ""
     try:
-        source, position = base64.b64decode(cursor, b"-_", validate=True).split(b" ", 1)
+        source, position = base64url.decode(cursor).split(b" ", 1)
         return source.decode("ascii"), position.decode("utf-8", "surrogateescape")
     except ValueError:
         raise errors.UsageError("after must be the `next` value of the previous page") from None

@@ -12,6 +12,7 @@ from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
 from p2pfs import errors
+from p2pfs.base import base64url
 from p2pfs.config.loading import read_secret_file
 from p2pfs.config.oidc import Rule
 from p2pfs.gateway.oidc import id_tokens
@@ -109,4 +110,4 @@ class CodeFlow(NamedTuple):
 
 
 def _hash(text: str) -> str:
-    return base64.urlsafe_b64encode(hashlib.sha256(text.encode()).digest()).decode().rstrip("=")
+    return base64url.encode(hashlib.sha256(text.encode()).digest())

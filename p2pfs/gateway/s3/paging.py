@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import attrgetter
 from typing import NamedTuple
 
+from p2pfs.base import base64url
 from p2pfs.buckets.folder_scan import position_after, subfolder_of, walk
 from p2pfs.buckets.rows import Object
 from p2pfs.gateway.buckets.backend import Listed
@@ -145,7 +146,7 @@ def encode_token(marker: str) -> str:
 def _decode_token(text: str) -> str:
     """Decode a continuation token into its marker."""
     with contextlib.suppress(ValueError):
-        data = base64.b64decode(text, altchars=b"-_", validate=True)
+        data = base64url.decode(text)
         marker = data[_CHECK_BYTES:]
         if data[:_CHECK_BYTES] == _checksum(marker):
             return marker.decode()
