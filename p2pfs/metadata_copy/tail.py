@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.disks.datadir import make_folder, sync_folder
+from p2pfs.disks.device_reads import PAGE_BYTES
 from p2pfs.disks.json_checksum import add_checksum, has_valid_checksum
 from p2pfs.formats.json_records import encode
 from p2pfs.protocol import wire
@@ -133,7 +134,8 @@ class Tail:
             try:
                 if not current.end and os.fstat(fd).st_size > MAX_IDLE_BYTES:
                     os.ftruncate(fd, FILE_BYTES)
-                if os.pwrite(fd, line, current.end) != len(line):
+                # The kernel would first read a page that is not cached, and is only partly overwritten.
+                if os.pwrite(fd, line + bytes(-(current.end + len(line)) % PAGE_BYTES), current.end) < len(line):
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
                 os.fdatasync(fd)
             finally:
