@@ -8,6 +8,7 @@ import errno
 import os
 import re
 import struct
+import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from posix import close  # the patched os.close makes another system call
@@ -136,6 +137,7 @@ class PackFolder:
         """Until the file system has refused a hole."""
         self.pending_marks = PendingMarks()
         self.bad_sectors = BadSectors()
+        self._requesting = threading.Lock()
         self._read_ahead = ReadAhead() if is_for_large else None
 
     def path(self, pack: PackId) -> str:
@@ -184,7 +186,8 @@ class PackFolder:
         start, end = ranges[0][0], ranges[-1][0] + len(ranges[-1][1])
         with self._opened(pack, os.O_RDONLY) as fd, self.bad_sectors.reading(pack, pages_of(start, end - start)):
             if not is_direct and any(len(it) >= pack_format.LARGE_BYTES for _, it in ranges):
-                _request_at_once(fd, start, end)
+                with self._requesting:
+                    _request_at_once(fd, start, end)
             elif self._read_ahead and not is_direct:
                 self._read_ahead.note(fd, pack, start)
             return page_ranges.read(fd, ranges, is_direct)
