@@ -80,6 +80,9 @@ class FileIngest:
         self._last = _ChainLink()
         self._close(self._last)
         self._last.done.set()
+        self._is_complete = False
+        self._root: DagLink | None = None
+        """Set once the last branch is made."""
         self.size = 0
         self.read_counter: metrics.RequestStats | None = None
         """The counter for bytes that the node reads from the file itself, which no connection counts."""
@@ -144,6 +147,9 @@ class FileIngest:
                 self._close(batch)
             ingest.check()
             if hashed := self._hash_and_store_leaves(batch.leaves):
+                if self._is_complete and ingest.has_all_leaves and batch is self._last and previous_done.is_set():
+                    self._link(batch, hashed)
+                    self._end_layout()  # now, so that the root shares the syncs of these leaves
                 ingest.replicate_leaves(batch.leaves, hashed)
                 self._blocks += len(hashed)
                 batch.unhashed = [it.data[:] for it in batch.leaves]
@@ -154,8 +160,8 @@ class FileIngest:
                 ingest.local.run(_hash_all, self._sha256.update, leaves)
             if self._md5 is not None:
                 self._md5.advance(batch.end)
-            for (data, _), it in zip(batch.leaves, hashed, strict=True):
-                self._add(DagLink(CID(RAW, it.block), len(data), len(data)))
+            if self._root is None:
+                self._link(batch, hashed)
         except BaseException:
             if self._md5 is not None:
                 self._md5.close()
@@ -167,6 +173,10 @@ class FileIngest:
                 leaf.data.release()
             for owner, view in batch.buffers:
                 owner.release(view)
+
+    def _link(self, batch: _ChainLink, hashed: list[IngestedLeaf]) -> None:
+        for (data, _), it in zip(batch.leaves, hashed, strict=True):
+            self._add(DagLink(CID(RAW, it.block), len(data), len(data)))
 
     def repeat_zeros(self, count: int) -> None:
         """Repeat the preceding all-zero leaf of a hole `count` times, without replicating it again."""
@@ -231,14 +241,18 @@ class FileIngest:
 
     def finish(self) -> tuple[DagLink, str | None]:
         """Return the file's link, and its plain SHA-256 in hex if that was requested."""
+        self._is_complete = True
         self.wait()
+        return self._root or self._end_layout(), self._sha256.digest().hex() if self._sha256 else None
+
+    def _end_layout(self) -> DagLink:
         if self._inline is None:
-            link, blocks = self._layout.finish()
+            self._root, blocks = self._layout.finish()
         else:
-            link, block = small_file(self._inline, self._attributes, self.ingest.profile.hash_code)
+            self._root, block = small_file(self._inline, self._attributes, self.ingest.profile.hash_code)
             blocks = [block]
         self._add_branches(blocks)
-        return link, self._sha256.digest().hex() if self._sha256 else None
+        return self._root
 
     @property
     def checksums(self) -> dict[str, str]:

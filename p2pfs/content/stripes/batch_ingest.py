@@ -9,7 +9,8 @@ from p2pfs.content.stripes.coded_ingest import CodedIngest
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.disks.blocks.io_jobs import LeafData
 from p2pfs.disks.buffers import SMALL
-from p2pfs.disks.local_store import Block
+from p2pfs.disks.local_store import Block as Leaf
+from p2pfs.formats.ipld.balanced import Block
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import Multihash, multihashes
 from p2pfs.formats.redundancy import Coding, Redundancy
@@ -90,9 +91,9 @@ class CutBatch(CodedIngest):
     def _is_usable(self, stripe: Stripe) -> bool:
         return len(stripe.leaves) == 1 and super()._is_usable(stripe)
 
-    def _add_leaves(self, leaves: list[Block]) -> None:
+    def _add_leaves(self, leaves: list[Leaf]) -> None:
         """Cut each: a stripe of several contents would keep a deleted one for as long as any other."""
-        self._carry_out(self._planner.cut(leaves))
+        self._carry_out(self._planner.cut(leaves), ends_map=True)
 
     def _replicate_leaf(self, leaf: Multihash, data: memoryview) -> None:
         super()._replicate_leaf(leaf, data)
@@ -102,17 +103,20 @@ class CutBatch(CodedIngest):
         self._postponed.add(leaf)
         super()._postpone(leaf, data)
 
+    def _maps(self, stripes: list[Stripe]) -> dict[CID, tuple[CID | None, list[Block]]]:
+        """Return the root and the blocks of each content's map."""
+        return {cid: MapBuilder(it for it in stripes if cid.multihash in it.leaves).finish() for cid in self._contents}
+
+    def _last_map_blocks(self, stripes: list[Stripe]) -> list[Block]:
+        return list(dict.fromkeys(it for _, blocks in self._maps(stripes).values() for it in blocks))
+
     def _write_map(self) -> None:
-        blocks = []
-        for cid in self._contents:
-            own = MapBuilder()
-            own.stripes = [it for it in self._map.stripes if cid.multihash in it.leaves]
-            root, made = own.finish()
+        maps = self._maps(self._map.stripes)
+        for cid, (root, _) in maps.items():
             if root is None and cid.multihash not in self._replicated:
                 raise errors.InternalError(f"{cid} has neither a stripe nor replicas")
             self._codings[cid] = Coding(self._policy, root, cid.multihash in self._postponed)
-            blocks += made
-        self._store_map(list(dict.fromkeys(blocks)))
+        self._store_map(list(dict.fromkeys(it for _, blocks in maps.values() for it in blocks)))
 
     def _replicate_weak_stripes(self, root: CID | None) -> None:
         for coding in self._codings.values():

@@ -15,7 +15,7 @@ from p2pfs.content.ingest import Ingest, IngestArguments
 from p2pfs.content.replicate import Replicas
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.stripes.leaf_planner import LeafPlanner, Plan
-from p2pfs.content.stripes.open_stripe import OpenStripe, Reserved, write_batch, write_pieces
+from p2pfs.content.stripes.open_stripe import OpenStripe, pieces_with_parity, with_parity, write_all
 from p2pfs.content.stripes.reuse import StripeReuse
 from p2pfs.content.stripes.rules.placement import Topology, place_shards
 from p2pfs.content.stripes.rules.survival import (
@@ -77,6 +77,8 @@ class CodedIngest(Ingest):
         self._map = stripe_map.MapBuilder()
         self._branch: list[Block] = []
         """A branch that is sent together with the next block of the map, which saves every member a sync."""
+        self._early_maps: set[CID] = set()
+        """The blocks of the map that were written together with the last stripes."""
         self._reads = green.Semaphore(CONCURRENT_READS)
         self.is_pending = False
         """Whether some leaves have to be converted later."""
@@ -210,10 +212,10 @@ class CodedIngest(Ingest):
         self._held.unpark(self._open)
         self._last_leaf_at = time.monotonic()
         plan = self._planner.add(leaves)
-        is_last = self.has_all_leaves and len(self._group) == 1  # then the pieces share the syncs of these leaves
+        is_last = self.has_all_leaves and len(self._group) == 1  # then the pieces and the map share their syncs
         if (is_last or not self._stripes.may_hold) and self._can_cut_held:
             self._planner.cut_held(plan)
-        self._carry_out(plan)
+        self._carry_out(plan, is_last and not (self._open or self._held.leaves or self._reuse.candidates))
 
     @property
     def _can_cut_held(self) -> bool:
@@ -231,17 +233,24 @@ class CodedIngest(Ingest):
         elif self._held.leaves:
             self._carry_out(self._planner.cut_held(Plan(self._exchange.topology(), [], [], [])))
 
-    def _carry_out(self, plan: Plan) -> None:
-        self._unjudged.update(it.stripe for it in plan.reserved)
-        calls = [functools.partial(self._write, plan.reserved)] if plan.reserved else []
-        calls += [functools.partial(self._cut, plan.topology, plan.cuts)] if plan.cuts else []
+    def _carry_out(self, plan: Plan, ends_map: bool = False) -> None:
+        """Write leaves and pieces together. If that `ends_map`, write the map too, as it will be if all goes well."""
+        exchange, hash_code = self._exchange, self.profile.hash_code
+        stripes = list(dict.fromkeys(it.stripe for it in plan.reserved))
+        self._unjudged.update(stripes)
+        blocks = with_parity(exchange, hash_code, plan.reserved) if plan.reserved else []
+        cuts = [OpenStripe(exchange, plan.topology, self._policy, self._record_write, it) for it, _ in plan.cuts]
+        if cuts:
+            self._stripes.here.record_parity()
+            blocks += pieces_with_parity(exchange, hash_code, cuts, [data for _, data in plan.cuts])
+        calls = [functools.partial(write_all, exchange, blocks)]
+        calls += [functools.partial(self._write_map_early, [*stripes, *cuts])] if ends_map and blocks else []
         green.run_all("leaves", [*calls, *(functools.partial(self._postpone, *it) for it in plan.postponed)])
+        self._judge_written(stripes)
+        self._judge_cuts(plan.topology, cuts, plan.cuts)
 
-    def _cut(self, topology: Topology, leaves: list[Leaf]) -> None:
-        """Give each leaf a stripe of its own. If that is not durable enough, the leaf gets replicas instead."""
-        self._stripes.here.record_parity()
-        stripes = [OpenStripe(self._exchange, topology, self._policy, self._record_write, it) for it, _ in leaves]
-        write_pieces(self._exchange, self.profile.hash_code, stripes, [data for _, data in leaves])
+    def _judge_cuts(self, topology: Topology, stripes: list[OpenStripe], leaves: list[Leaf]) -> None:
+        """Add the stripe of each cut leaf to the map. If it is not durable enough, the leaf gets replicas instead."""
         for sealed, (leaf, data) in zip(stripes, leaves, strict=True):
             sealed.parity.recycle()
             written = sealed.result()
@@ -275,9 +284,8 @@ class CodedIngest(Ingest):
     def _put_on_disks(self, block: Multihash, data: memoryview) -> IngestedLeaf | None:
         return self._stripes.here.put_replicas(block, data, self.disk_copies) if self.disk_copies else None
 
-    def _write(self, leaves: Sequence[Reserved], short: Sequence[OpenStripe] = ()) -> None:
-        write_batch(self._exchange, self.profile.hash_code, leaves, short)
-        for stripe in [*short, *(it.stripe for it in leaves)]:
+    def _judge_written(self, stripes: Iterable[OpenStripe]) -> None:
+        for stripe in stripes:
             if stripe.is_written and stripe in self._unjudged:
                 self._unjudged.remove(stripe)
                 self._complete(stripe)
@@ -330,6 +338,7 @@ class CodedIngest(Ingest):
         if not blocks:
             return
         self._stripes.add_unpinned_maps(blocks)
+        blocks = [it for it in blocks if it.cid not in self._early_maps]
         for cid, data in (it for it in blocks if len(it.data) > SMALL):
             hashed = self._put_on_disks(cid.multihash, view := memoryview(data))
             self._count_map_block(cid, self._replicator.put_everywhere(
@@ -338,9 +347,20 @@ class CodedIngest(Ingest):
         if small := [(it.cid, memoryview(it.data)) for it in blocks if len(it.data) <= SMALL]:
             self._put_small_map_blocks(small)
 
+    def _write_map_early(self, last: Sequence[OpenStripe]) -> None:
+        """Save every member a sync. If a stripe is given up after all, the real map is another, and this is garbage."""
+        stripes = [*self._map.stripes, *(written[0] for it in last if (written := it.result()))]
+        if len(stripes) + len(self._map.maps) < stripe_map.MAX_WITH_CUTS:
+            blocks = [it for it in self._last_map_blocks(stripes) if len(it.data) <= SMALL]
+            self._put_small_map_blocks([(it.cid, memoryview(it.data)) for it in blocks])
+            self._early_maps.update(it.cid for it in blocks)
+
+    def _last_map_blocks(self, stripes: list[Stripe]) -> list[Block]:
+        return stripe_map.MapBuilder(stripes, self._map.maps).finish()[1]
+
     def add_branches(self, blocks: list[Block]) -> None:
         """See `Ingest.add_branches`."""
-        has_map = self._map.stripes or (self._held.leaves and self._can_cut_held)
+        has_map = self._map.stripes or self.has_all_leaves or (self._held.leaves and self._can_cut_held)
         if has_map and not self._is_finished and not self._branch and blocks and len(blocks[-1].data) <= SMALL:
             blocks, self._branch = blocks[:-1], blocks[-1:]
         super().add_branches(blocks)
@@ -386,7 +406,8 @@ class CodedIngest(Ingest):
         self._is_finished = True
         self._write_held()
         if short := self._planner.seal_all():
-            self._write([], short)
+            write_all(self._exchange, with_parity(self._exchange, self.profile.hash_code, [], short))
+            self._judge_written(short)
         self._finish_map()
 
     def _write_map(self) -> CID | None:

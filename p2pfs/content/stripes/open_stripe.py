@@ -92,7 +92,7 @@ class OpenStripe:
         return self._has_all_blocks and not self._unwritten
 
     def result(self) -> tuple[Stripe, Locations] | None:
-        """Return the written stripe and where its blocks are, or None if it has no parity."""
+        """Return the stripe and where its written blocks are, or None if it has no parity."""
         if len(self.members) == len(self.sizes):
             return None
         stripe = Stripe(self.policy, tuple(self.members), tuple(self.sizes), self.cut)
@@ -166,20 +166,20 @@ class OpenStripe:
 # --- batches ------------------------------------------------------------------------------------------
 # Writes several leaves of open stripes at once: one job computes the parity, and each member gets one request.
 
-def write_batch(
+def with_parity(
     exchange: StripeExchange, hash_code: int, leaves: Sequence[Reserved], short: Sequence[OpenStripe] = ()
-) -> None:
-    """Store leaves, and the parity of the stripes that they fill or that end `short`. Raises NoSpace, TooFewNodes."""
+) -> list[Reserved]:
+    """Return the leaves, and the parity of the stripes that they fill or that end `short`."""
     blocks = list(leaves)
     for stripe, parity in exchange.here.local.run(_encode, hash_code, leaves, short).items():
         blocks += stripe.reserve_parity(parity)
-    _send_all(exchange, blocks)
+    return blocks
 
 
-def write_pieces(
+def pieces_with_parity(
     exchange: StripeExchange, hash_code: int, stripes: Sequence[OpenStripe], leaves: Sequence[memoryview]
-) -> None:
-    """Like `write_batch`, for the new stripes of cut leaves."""
+) -> list[Reserved]:
+    """Like `with_parity`, for the new stripes of cut leaves."""
     def encode() -> list[list[Block]]:
         cuts = [codec.cut(it.cut, leaf, it.policy, it.parity) for it, leaf in zip(stripes, leaves, strict=True)]
         hashes = iter(multihashes(hash_code, [data for contents in cuts for data in contents]))
@@ -189,10 +189,11 @@ def write_pieces(
     for stripe, own in zip(stripes, exchange.here.local.run(encode), strict=True):
         blocks += (stripe.reserve(*it) for it in own[: stripe.policy.data])
         blocks += stripe.reserve_parity(own[stripe.policy.data :])
-    _send_all(exchange, blocks)
+    return blocks
 
 
-def _send_all(exchange: StripeExchange, blocks: Sequence[Reserved]) -> None:
+def write_all(exchange: StripeExchange, blocks: Sequence[Reserved]) -> None:
+    """Store the blocks on their members. Raises NoSpace, TooFewNodes."""
     green.run_all("place", [functools.partial(_send, exchange, it) for it in _requests(exchange, blocks)])
 
 

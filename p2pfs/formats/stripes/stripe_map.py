@@ -113,9 +113,10 @@ def walk(
 class MapBuilder:
     """Builds a map in bounded memory. Its methods return the blocks that have become complete."""
 
-    def __init__(self) -> None:
-        self.stripes: list[Stripe] = []
-        self.maps: list[CID] = []
+    def __init__(self, stripes: Iterable[Stripe] = (), maps: Iterable[CID] = ()) -> None:
+        """It may begin with fewer than MAX_WITH_CUTS entries."""
+        self.stripes = list(stripes)
+        self.maps = list(maps)
         """Together with `stripes`, everything that was added."""
 
     def add(self, stripe: Stripe) -> list[Block]:

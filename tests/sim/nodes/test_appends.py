@@ -2,13 +2,14 @@
 
 import itertools
 import os
+import time
 
 import gevent
 import pytest
 
 from devtools.sim.cluster import until
 from devtools.sim.drives import DRIVES
-from p2pfs.content.stripes.local_stripes import LocalStripes
+from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.packs import page_ranges
 from p2pfs.disks.packs.pack_folder import PackFolder
 from p2pfs.disks.set import pack_walk
@@ -34,17 +35,19 @@ def test_a_run_takes_one_read_on_each_disk_that_has_its_leaves(folder):
     assert len(reads) == 2
 
 
-def test_the_pieces_of_a_last_leaf_are_written_with_the_other_leaves(folder):
-    def put_many(*args, **options):
-        events.append("begin")
+@pytest.mark.parametrize("count", [1, 3, 4])
+def test_the_pieces_the_root_and_the_map_are_written_with_the_last_leaves(folder, count):
+    def put_many(store, blocks, *args, **options):
+        begun.append(time.monotonic())
         gevent.sleep(1)
-        events.append("end")
-        return real(*args, **options)
+        return real(store, blocks, *args, **options)
 
-    (a,) = start(folder, [4], cluster__parity="2+2", cluster__replicas="3")
-    events, real, LocalStripes.put_many = [], LocalStripes.put_many, put_many
-    store(a, content := leaves(3))
-    assert events == ["begin", "begin", "end", "end"] and read(a, "file") == content
+    (a,) = cluster = start(folder, [4], cluster__parity="2+2", cluster__replicas="3")
+    cluster.create_bucket("bkt")
+    begun, real, DiskStore.put_many = [], DiskStore.put_many, put_many
+    assert a.s3("PUT", "/bkt/key", content := leaves(count)).status == 200
+    assert len(begun) >= 4 + 3 and max(begun) - min(begun) < 1
+    assert a.s3("GET", "/bkt/key").body == content
 
 
 def test_removed_blocks_free_their_space_without_being_copied(folder):
