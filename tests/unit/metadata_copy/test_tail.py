@@ -21,7 +21,7 @@ def test_no_batch_is_overwritten_before_it_is_covered(tmp_path, monkeypatch, see
             covered = chance.randint(covered, sequence - 1)
         if chance.random() < 0.1:  # a crash in the middle of a write
             with monkeypatch.context() as patch:
-                patch.setattr(os, "pwrite", lambda fd, data, at, write=os.pwrite: write(fd, data[:-9], at))
+                patch.setattr(os, "pwrite", lambda fd, it, at, write=os.pwrite: write(fd, it.rstrip(b"\0")[:-9], at))
                 with pytest.raises(OSError, match="No space"):
                     writer.append(Batch(sequence, "torn" * chance.randrange(100)), covered)
             writer = Tail(folder)
