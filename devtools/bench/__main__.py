@@ -28,6 +28,7 @@ from devtools.bench.failover import failover
 from devtools.bench.four_clients import four
 from devtools.bench.growth import doubling, holes, large_get, sparse
 from devtools.bench.hard_disks import hang, hdd_nodes, hdd_puts, hdd_repair, hdd_small, hdds, hdds_slow
+from devtools.bench.hdd_interfaces import hdd_interfaces
 from devtools.bench.healing import heal
 from devtools.bench.inprocess_http import inside
 from devtools.bench.many_clients import crowd
@@ -62,7 +63,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
         daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
-        hdd_puts, hdd_repair, hdd_small, cut_leaves, quiet, board,
+        hdd_interfaces, hdd_puts, hdd_repair, hdd_small, cut_leaves, quiet, board,
         slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount, jobs,
     )
 }

@@ -40,7 +40,7 @@ def mount(bench: Bench) -> None:
 
         def run(command: list[str], job: Callable[[Path], None]) -> Cost:
             bench.warm()
-            with bench.run_dir() as at, _mounted(command, at) as pid:
+            with bench.run_dir() as at, mounted(command, at) as pid:
                 cost = measure_call(lambda: job(at), [*pids(cluster), pid])
                 if command is ours:
                     peaks_mib.append(int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) / 1024)
@@ -76,10 +76,11 @@ def _rclone(folder: Path, port: int) -> list[str]:
 
 
 @contextlib.contextmanager
-def _mounted(command: list[str], at: Path) -> Iterator[int]:
+def mounted(command: list[str], at: Path) -> Iterator[int]:
+    """Run a command that mounts at a directory, and yield its process id."""
     with subprocess.Popen([*command, str(at)], stdout=subprocess.DEVNULL) as process:
         try:
-            wait_until((at / "large").exists, 30, "the mount")
+            wait_until(at.is_mount, 30, "the mount")
             yield process.pid
         finally:
             process.terminate()
