@@ -180,6 +180,8 @@ TARGETS: dict[str, Target] = {
         Target("places", stripes.parse_former_run, (ProtocolError,), messages.check_listing, (*",:/ -", *_CIDS)),
         Target("signatures", deltas.parse_signatures, (ProtocolError,), deltas.check_signatures, ("\1\0", "d\0")),
         Target("ranges", deltas.parse_ranges, (ProtocolError, UsageError), deltas.check_ranges, ("[0,1]", "-1", "513")),
+        Target("zstd-frames", deltas.parse_frames, (ProtocolError,), deltas.check_frames, ("\0\0\0", "\2\0\x10")),
+        Target("zstd-stream", deltas.parse_compressed, (ProtocolError,), deltas.check_compressed, ("\2\0\x10",)),
         Target("lengths", stripes.parse_lengths, (ProtocolError,), stripes.check_lengths, ("\0\0\0",)),
         Target("locations", stripes.parse_locations, (ProtocolError,), stripes.check_locations, (" ", "\n")),
         Target(

@@ -42,8 +42,8 @@ def local_chunks(fd: int, file: FileRanges) -> list[Chunk]:
         return []
 
 
-def read_range(fd: int, start: int, stop: int) -> Iterator[bytes]:
+def read_range(fd: int, start: int, stop: int, part_bytes: int = MAX_PART) -> Iterator[bytes]:
     """Yield a range of an open file in parts, or what the file has of it. Raises OSError."""
-    while start < stop and (piece := os.pread(fd, min(stop - start, MAX_PART), start)):
+    while start < stop and (piece := os.pread(fd, min(stop - start, part_bytes), start)):
         yield piece
         start += len(piece)

@@ -7,6 +7,7 @@ a store as for a get (docs/internals/DELTA.md).
 What is rebuilt is verified against its CID. So xxh3 is enough for chunks, and a collision costs only a second try.
 """
 
+import itertools
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Annotated, NamedTuple
@@ -94,6 +95,15 @@ def gaps(ranges: Iterable[Range], size: int) -> list[Range]:
 def total_bytes(ranges: Iterable[Range]) -> int:
     """Return the bytes in all ranges."""
     return sum(stop - start for start, stop in ranges)
+
+
+def grouped(ranges: Iterable[Range], span_bytes: int) -> Iterator[list[Range]]:
+    """Cut ascending ranges at the multiples of `span_bytes`, and yield those that lie between the same two."""
+    parts = (
+        (max(start, offset), min(stop, offset + span_bytes))
+        for start, stop in ranges if start < stop for offset in range(start - start % span_bytes, stop, span_bytes)
+    )
+    return (list(group) for _, group in itertools.groupby(parts, lambda it: it[0] // span_bytes))
 
 
 class Signer:

@@ -1,7 +1,8 @@
 """Handles the verbs with which a client compares its files with stored ones. None of them keeps any state."""
 
+import bisect
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from itertools import batched
@@ -15,8 +16,8 @@ from p2pfs.content.reading.reader import Chunks, Reader
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.stripes.find_blocks import BATCH_SIZE, find_blocks, find_incomplete
 from p2pfs.disks.local_store import LocalStore
-from p2pfs.formats import delta
-from p2pfs.formats.delta import FileRanges, Range
+from p2pfs.formats import delta, zstd_frames
+from p2pfs.formats.delta import FileRanges
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.import_profile import profile
 from p2pfs.net.handler_session import Session, handles
@@ -98,13 +99,22 @@ class DifferenceHandlers:
 
     @handles(delta_verbs.RANGES)
     def ranges(self, session: Session, file: FileRanges) -> None:
-        """Send the bytes of all ranges, one after another. A leaf is read once, however many of them it has."""
-        if len(file.ranges) > delta.MAX_RANGES:
-            raise errors.TooBig(f"RANGES sends at most {delta.MAX_RANGES} ranges")
-        cid = self._file(file)
+        """Send a compressed frame for each MiB of the file that the ranges touch. Each leaf is read once."""
+        if len(file.ranges) > delta.MAX_RANGES or file.size > delta.WINDOW_BYTES:
+            raise errors.TooBig(f"RANGES sends at most {delta.MAX_RANGES} ranges and {delta.WINDOW_BYTES} bytes")
+        cid, groups = self._file(file), list(delta.grouped(file.ranges, zstd_frames.MAX_CONTENT_BYTES))
+        starts = [0]  # of the frames in the response, for a slow client that has a part of one
 
         def read(sent: int, ahead: ReadAhead) -> Chunks:
-            return self.reader.stream_ranges(cid, _after(file.ranges, sent), ahead)
+            del starts[bisect.bisect_right(starts, sent) :]
+            rest = groups[len(starts) - 1 :]
+            with closing(self.reader.stream_ranges(cid, itertools.chain.from_iterable(rest), ahead)) as pieces:
+                for group in rest:
+                    if not (data := _take(pieces, delta.total_bytes(group))):
+                        return
+                    frame = self.local.run(zstd_frames.pack, data)
+                    starts.append((start := starts[-1]) + len(frame))
+                    yield frame[max(0, sent - start) :]
 
         self.streams.send_parts(session, read)
 
@@ -115,8 +125,8 @@ class DifferenceHandlers:
         return self.resolver.find_plain(file.ref).cid
 
 
-def _after(ranges: Sequence[Range], skipped: int) -> Iterator[Range]:
-    for start, stop in ranges:
-        if skipped < stop - start:
-            yield start + skipped, stop
-        skipped = max(0, skipped - (stop - start))
+def _take(pieces: Iterator[bytes | memoryview], size: int) -> bytearray:
+    data = bytearray()
+    while len(data) < size and (piece := next(pieces, None)) is not None:
+        data += piece
+    return data

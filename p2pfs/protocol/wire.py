@@ -68,7 +68,7 @@ _record("NOTES", (("skipped", INT),), STORE, source_notes.MAX_BYTES)
 _record("SAME", (("name", NAME), ("cid", CID_WORD)), STORE | READ)
 _record("ENTRIES", (("cid", CID_WORD),), STORE | READ, MAX_MESSAGE)
 _record("COPY", (("cid", CID_WORD), ("offset", INT), ("length", INT)), STORE | READ)
-_record("DEFLATED", (), STORE, MAX_PART)
+_record("ZSTD", (), STORE, MAX_PART)
 _record("EXPECT", (("cid", CID_WORD), ("size", INT)), STORE)
 _record("COMMIT", (), ADMINISTER | LOCAL, MAX_MESSAGE)
 

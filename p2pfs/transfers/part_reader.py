@@ -1,10 +1,10 @@
-"""Reads the content of one file in an upload: bytes as they are, deflated, or copied from stored files."""
+"""Reads the content of one file in an upload: bytes as they are, compressed, or copied from stored files."""
 
 import time
-import zlib
 from collections.abc import Iterator
 
 from p2pfs import errors
+from p2pfs.formats.zstd_frames import Decompressor
 from p2pfs.net.server import Session
 from p2pfs.protocol.verbs import MAX_SMALL
 from p2pfs.transfers.reuse import Reuse
@@ -13,15 +13,15 @@ _EMPTY = memoryview(b"")
 
 
 class PartReader:
-    """A file's PART, DEFLATED and COPY records, up to its END, as a `Source`."""
+    """A file's PART, ZSTD and COPY records, up to its END, as a `Source`."""
 
     def __init__(self, session: Session, reuse: Reuse | None = None) -> None:
         self._session = session
         self._reuse = reuse
         self._remaining = 0
         """The bytes of the record's body that have not been read."""
-        self._is_deflated = False
-        self._inflater: zlib._Decompress | None = None
+        self._is_compressed = False
+        self._decompressor: Decompressor | None = None
         self._pieces: Iterator[memoryview] = iter(())
         """The content that is at hand without another byte from the client."""
         self._piece = _EMPTY
@@ -37,10 +37,11 @@ class PartReader:
                 count = min(len(self._piece), len(view) - done)
                 view[done : done + count], self._piece = self._piece[:count], self._piece[count:]
                 done += count
-            elif self._is_deflated:
+            elif self._is_compressed:
                 if not (count := self._receive(scratch := memoryview(bytearray(min(self._remaining, MAX_SMALL))))):
                     break
-                self._pieces = self._inflate(scratch[:count])
+                self._decompressor = self._decompressor or Decompressor()
+                self._pieces = map(memoryview, self._decompressor.add(scratch[:count]))
             else:
                 done += (count := self._receive(wanted := view[done : done + self._remaining]))
                 if count < len(wanted):
@@ -51,25 +52,13 @@ class PartReader:
         self._remaining -= (count := self._session.record_arrived(view))
         return count
 
-    def _inflate(self, data: memoryview | bytes) -> Iterator[memoryview]:
-        """Yield small pieces, since a few bytes can stand for a thousand times as many."""
-        inflater = self._inflater = self._inflater or zlib.decompressobj(-zlib.MAX_WBITS)
-        try:
-            while piece := inflater.decompress(data, MAX_SMALL):
-                yield memoryview(piece)
-                data = inflater.unconsumed_tail
-        except zlib.error as error:
-            raise errors.ProtocolError(f"DEFLATED is invalid: {error}") from None
-        if inflater.eof:
-            raise errors.ProtocolError("DEFLATED must not end its stream")
-
     def _has_content(self) -> bool:
         while not self._has_piece() and not self._remaining and not self.is_eof and self._session.has_record():
             kind = (record := self._session.next_record()).verb.name
             if kind in ("END", "DROP"):
                 self.is_eof, self.is_dropped = True, kind == "DROP"
-            elif kind in ("PART", "DEFLATED"):
-                self._remaining, self._is_deflated = record.length, kind == "DEFLATED"
+            elif kind in ("PART", "ZSTD"):
+                self._remaining, self._is_compressed = record.length, kind == "ZSTD"
             elif kind == "COPY" and self._reuse is not None:
                 self._pieces = self._reuse.copy(*record.args)
             else:

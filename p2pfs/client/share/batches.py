@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from p2pfs import errors
 from p2pfs.client.download.patch import Source
 from p2pfs.client.share.http_reader import Read, Remote, raise_if_expired
-from p2pfs.formats import delta
+from p2pfs.formats import delta, zstd_frames
 from p2pfs.formats.delta import Chunk, FileRanges
 from p2pfs.shares import share_transfer
 from p2pfs.shares.share_links import MAX_PATH_CHARS
@@ -137,9 +137,7 @@ def _read_ranges(remote: Remote, file: FileRanges) -> Iterator[bytes]:
 
     def parse(read: Read) -> Iterator[bytes]:
         while rest:
-            data = share_transfer.read_frame(read, PIECE_BYTES)
-            if not (count := len(data)):
-                raise errors.Corrupt("the response does not answer the request")
+            count = len(data := zstd_frames.decompress(share_transfer.read_frame(read, zstd_frames.MAX_FRAME_BYTES)))
             while count and rest:
                 start, stop = rest.popleft()
                 if start + count < stop:

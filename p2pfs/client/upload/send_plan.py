@@ -3,19 +3,16 @@
 import contextlib
 import os
 
-from zlib_ng import zlib_ng
-
 from p2pfs import errors
 from p2pfs.client import chunks
-from p2pfs.client.upload.changing_files import SMALL_BYTES, check_any_readable
+from p2pfs.client.upload.changing_files import check_any_readable
 from p2pfs.client.upload.plan import ROOT, Entry, Plan, Way
 from p2pfs.client.upload.send_tree import StoreStream, TreeSender
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.zstd_frames import Compressor
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.local.tree_walk import Event, ReadFailed, open_file, reading, stat_attributes
-
-MAX_DEFLATED_SHARE, MIN_JUDGED_BYTES, PLAIN_FACTOR = 0.8, 1024, 32
-"""After a piece that shrinks less than that, this many times as much is sent without a try."""
+from p2pfs.protocol.verbs import MAX_PART
 
 
 class PlanSender:
@@ -78,53 +75,31 @@ class PlanSender:
         return is_sent
 
     def _send_pieces(self, file: Entry, fd: int) -> bool:
-        out, offset = self._out, 0
-        self._literals = _Literals(out)
+        out, offset, compressor = self._out, 0, Compressor()
         assert file.link is not None
         self._send_attributes(file)
         out.buffer_record("EXPECT", CID.decode(file.link), file.size)
         out.buffer_record("FILE", file.name)
         with contextlib.suppress(ReadFailed):
             for copy in self._plan.copies(file):
-                self._send_range(file, fd, offset, copy.offset)
+                self._send_range(file, fd, offset, copy.offset, compressor)
                 out.buffer_record("COPY", copy.file, copy.source, copy.length)
                 offset = copy.offset + copy.length
-            self._send_range(file, fd, offset, file.size)
+            self._send_range(file, fd, offset, file.size, compressor)
             if _is_as_scanned(file, info := os.fstat(fd)):
                 return True
             may_grow = not self._selection.is_strict and info.st_size > file.size
             return may_grow and self._plan.still_begins_with(file, fd, lambda _: out.keepalive())
         return False
 
-    def _send_range(self, file: Entry, fd: int, start: int, stop: int) -> None:
-        pieces = chunks.read_range(fd, start, stop)
+    def _send_range(self, file: Entry, fd: int, start: int, stop: int, compressor: Compressor) -> None:
+        pieces = chunks.read_range(fd, start, stop, MAX_PART // 2)  # a piece may grow a little
         while True:
             with reading(file.path):
                 piece = next(pieces, None)
             if piece is None:
                 return
-            self._literals.send(piece)
-
-
-class _Literals:
-    """Sends the new bytes of one file, deflated as long as that pays."""
-
-    def __init__(self, out: StoreStream) -> None:
-        self._out = out
-        self._deflater = zlib_ng.compressobj(2, wbits=-zlib_ng.MAX_WBITS)
-        self._plain_bytes = 0
-        """How much is sent as it is before the next try."""
-
-    def send(self, data: bytes) -> None:
-        while data and self._plain_bytes <= 0:
-            piece, data = data[:SMALL_BYTES], data[SMALL_BYTES:]
-            deflated = self._deflater.compress(piece) + self._deflater.flush(zlib_ng.Z_SYNC_FLUSH)
-            self._out.buffer_record("DEFLATED", body=deflated)
-            if len(deflated) > MAX_DEFLATED_SHARE * len(piece) > MIN_JUDGED_BYTES:
-                self._plain_bytes = PLAIN_FACTOR * len(piece)
-        if data:
-            self._plain_bytes -= len(data)
-            (self._out.buffer_record if len(data) <= SMALL_BYTES else self._out.record)("PART", body=data)
+            self._out.buffer_record("ZSTD", body=compressor.add(piece))
 
 
 def _is_as_scanned(file: Entry, info: os.stat_result) -> bool:

@@ -13,7 +13,7 @@ from itertools import batched
 from werkzeug.wrappers import Request, Response
 
 from p2pfs import errors, green
-from p2pfs.formats import delta
+from p2pfs.formats import delta, zstd_frames
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import DAG_PB
 from p2pfs.gateway.common import block_loader
@@ -164,15 +164,11 @@ def _chunks(read: Read, ranges: Sequence[delta.Range], size: int) -> Iterator[Pi
 
 
 def _ranges(read: Read, ranges: Sequence[delta.Range]) -> Iterator[PieceFactory]:
-    """A frame for each piece of the file that the ranges touch. It is read once, however many of them it has."""
+    """A compressed frame for each piece of the file that the ranges touch. It is read once, however many it has."""
     def gather(parts: list[delta.Range]) -> bytes:
         first = parts[0][0]
         data = memoryview(b"".join(read(first, parts[-1][1] - first)))
-        return compute(len(data), frame, b"".join(data[start - first : stop - first] for start, stop in parts))
+        wanted = b"".join(data[start - first : stop - first] for start, stop in parts)
+        return compute(len(wanted), lambda: frame(zstd_frames.compress(wanted)))
 
-    parts = (
-        (max(start, offset), min(stop, offset + PIECE_BYTES))
-        for start, stop in ranges for offset in range(start - start % PIECE_BYTES, stop, PIECE_BYTES)
-    )
-    for _, group in itertools.groupby(parts, lambda it: it[0] // PIECE_BYTES):
-        yield partial(gather, list(group))
+    return (partial(gather, it) for it in delta.grouped(ranges, PIECE_BYTES))

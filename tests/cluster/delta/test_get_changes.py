@@ -83,6 +83,13 @@ def test_a_file_costs_what_has_changed(update, relay, tree, rng, chunker):
         assert update(chunker=chunker).fetched_bytes <= relay.bytes < most
 
 
+def test_new_text_in_a_changed_file_is_compressed(update, relay, tree, rng):
+    old = write(tree / "file", rng.randbytes(2 * MIB))
+    update()
+    write(tree / "file", old[:MIB] + b"x" + rng.randbytes(MIB).hex().encode() + b"y" * 3 * MIB + old[MIB:])
+    assert update().fetched_bytes > 5 * MIB > 4 * relay.bytes
+
+
 def test_a_file_of_many_windows(update, relay, tree, rng, monkeypatch):
     monkeypatch.setattr(patch, "WINDOW_BYTES", 2 * MIB + 7)
     monkeypatch.setattr(patch, "MARGIN_BYTES", MIB)

@@ -69,6 +69,15 @@ def test_round_trips_follow_the_depth(share, tmp_path, preserve):
     assert (contents(shared.copy), shared.relay.round_trips) == (contents(source), 4)
 
 
+def test_new_text_in_a_changed_file_is_compressed(share, tmp_path):
+    rng, source = random.Random(3), tmp_path / "source"
+    source.write_bytes(old := rng.randbytes(2 * MIB))
+    (shared := share()).update()
+    source.write_bytes(new := old[:MIB] + b"x" + rng.randbytes(MIB).hex().encode() + b"y" * 3 * MIB + old[MIB:])
+    shared.update()
+    assert shared.copy.read_bytes() == new and 4 * shared.relay.bytes < 5 * MIB
+
+
 def test_an_interrupted_get_fetches_the_rest(share, tmp_path, monkeypatch):
     monkeypatch.setattr(http_reader, "RETRY_PAUSES_S", (0.0,))
     monkeypatch.setattr(http_reader, "OUTAGE_S", 0)

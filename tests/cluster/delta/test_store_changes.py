@@ -409,7 +409,7 @@ def test_a_first_store_loads_no_slow_modules(cluster, tls_dir, rng, name, place)
     node = [f"--node={cluster[0].control}"] if place == "local" else [
         f"--node={cluster[0].address}", f"--tls-dir={tls_dir}"
     ]
-    slow = {"p2pfs.client.upload.plan", "p2pfs.formats.ipld.dag", "concurrent.futures", "dataclasses", "zlib_ng"}
+    slow = {"p2pfs.client.upload.plan", "p2pfs.formats.ipld.dag", "concurrent.futures", "dataclasses", "_zstd"}
     code = (
         "import sys; before = set(sys.modules); from p2pfs.cli import main\n"
         f"assert not main({[*node, 'store', f'--name={name}', 'file']})\n"

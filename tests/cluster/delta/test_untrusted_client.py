@@ -2,13 +2,14 @@
 
 import io
 import random
-import zlib
+from compression import zstd
 
 import pytest
 
 from p2pfs import Client, errors
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import open_request
+from p2pfs.formats import zstd_frames
 from p2pfs.formats.delta import MAX_RANGES, FileRanges
 from p2pfs.formats.ipld import dagpb, unixfs
 from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
@@ -29,7 +30,7 @@ def file(local):
 def store(client, *records):
     with open_request(client._calls, STORE, StoreOptions("claimed"), Deadline(60.0), None) as out:
         for record in records:
-            has_body = record[0] in ("PART", "ENTRIES", "DEFLATED")
+            has_body = record[0] in ("PART", "ENTRIES", "ZSTD")
             out.buffer_record(*record[: -1 if has_body else None], body=record[-1] if has_body else None)
         return out.end()
 
@@ -51,8 +52,9 @@ def copied(*args):
     (lambda file: [("DIR", b"d"), ("ENTRIES", file, b""), ("END",)], errors.UsageError),
     (lambda file: [("DIR", b"d"), ("SAME", b"a", file), ("SAME", b"a", file), ("END",)], errors.UsageError),
     (lambda file: [("DIR", b"d"), ("SAME", b"..", file), ("END",)], errors.UsageError),
-    (lambda _: [("FILE", b"f"), ("DEFLATED", b"\xff" * 9), ("END",)], errors.ProtocolError),
-    (lambda _: [("FILE", b"f"), ("DEFLATED", zlib.compress(b"ended", wbits=-15)), ("END",)], errors.ProtocolError),
+    (lambda _: [("FILE", b"f"), ("ZSTD", b"\xff" * 9), ("END",)], errors.ProtocolError),
+    (lambda _: [("FILE", b"f"), ("ZSTD", 2 * zstd.compress(b"ended")), ("END",)], errors.ProtocolError),
+    (lambda _: [("FILE", b"f"), ("ZSTD", zstd.compress(bytes(MIB))), ("END",)], errors.ProtocolError),  # its window
     (lambda file: [("ENTRIES", file, b"")], errors.ProtocolError),
     (lambda file: [("COPY", file, 0, 1)], errors.ProtocolError),
 ])
@@ -71,7 +73,7 @@ def test_the_size_that_a_client_expects_counts_for_nothing(remote, local, file):
 def test_ranges_come_in_order_and_end_with_the_file(remote, file):
     ranges = [(0, 1), (1, 3), (5000, 5000), (MIB - 1, MIB + 1), (len(DATA) - 2, len(DATA) + 9)]
     parts = remote._calls.stream(Deadline(60.0), RANGES, FileRanges(str(file), ranges))
-    assert b"".join(parts) == b"".join(DATA[start:stop] for start, stop in ranges)
+    assert b"".join(zstd_frames.unpack(parts)) == b"".join(DATA[start:stop] for start, stop in ranges)
 
 
 @pytest.mark.parametrize(("ranges", "error"), [
@@ -87,6 +89,8 @@ def test_invalid_ranges_are_refused(remote, file, ranges, error):
 def test_a_range_far_beyond_the_end_costs_nothing(remote, file):
     parts = remote._calls.stream(Deadline(20.0), CHUNKS, Described([FileRanges(str(file), [(0, 1 << 52)])]))
     assert len(list(parts)) <= 2
+    with pytest.raises(errors.TooBig):
+        remote._calls.call(Deadline(20.0), RANGES, FileRanges(str(file), [(0, 1 << 52)]))
 
 
 def test_a_client_that_may_not_read_learns_nothing(cluster, file, tmp_path):

@@ -21,7 +21,7 @@ from p2pfs.client.download.patch import Patch, Source, patch
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.tally import OnBytes
-from p2pfs.formats import delta
+from p2pfs.formats import delta, zstd_frames
 from p2pfs.formats.delta import FileRanges, Range
 from p2pfs.formats.ipld.branch import BlockLoader
 from p2pfs.formats.ipld.cid import CID
@@ -162,7 +162,8 @@ class Rebuilder:
                 pass  # reading whole leaves may still work, or says what is bad, and in which file
 
     def _read(self, files: Iterable[FileRanges]) -> Iterator[bytes]:
-        return (it for it in self._calls.pipeline(self._deadline, RANGES, files) if isinstance(it, bytes))
+        with contextlib.closing(self._calls.pipeline(self._deadline, RANGES, files)) as parts:
+            yield from zstd_frames.unpack(it for it in parts if isinstance(it, bytes))
 
     def _checksum(self, fd: int, ranges: Iterable[Range]) -> bytes:
         checksum = xxh3_128()
