@@ -13,7 +13,7 @@ from p2pfs import errors
 from p2pfs.catalog import pins
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.verbs import Digests, PinBatch, PinResponse
-from p2pfs.client.client import RESULTS
+from p2pfs.client.library import RESULTS
 from p2pfs.cluster.hlc import MAX_STAMP
 from p2pfs.cluster.swim.member import Member
 from p2pfs.cluster.swim.membership import Membership

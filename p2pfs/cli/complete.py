@@ -18,8 +18,8 @@ lazy import os
 from p2pfs import errors
 from p2pfs.base.terminal import is_text
 from p2pfs.cli import usage
-lazy from p2pfs.client import Client
 lazy from p2pfs.client.api.list_and_remove import NamesApi
+lazy from p2pfs.client.client import Client
 lazy from p2pfs.client.settings import read_settings
 
 FIXED_VALUES = {

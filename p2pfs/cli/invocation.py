@@ -11,7 +11,7 @@ from typing import Any
 from p2pfs import errors, units
 from p2pfs.cli.output import Output, mentions, silence_stdout, without_secrets
 from p2pfs.formats.crypt import without_key
-lazy from p2pfs.client import Client
+lazy from p2pfs.client.client import Client
 lazy from p2pfs.client.encryption_secrets import ask_passphrase
 lazy from p2pfs.formats.json_records import encode
 

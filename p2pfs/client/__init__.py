@@ -3,7 +3,7 @@
 lazy from p2pfs.admin.status_verbs import Explanation, Peer, Placement, Status
 lazy from p2pfs.admin.verbs import Audited, Collected, Drained, Forgotten
 lazy from p2pfs.client.answers import PinRow
-lazy from p2pfs.client.client import Client
+lazy from p2pfs.client.library import Client
 lazy from p2pfs.client.notebook import as_json
 lazy from p2pfs.client.upload.receipts import Stored
 lazy from p2pfs.health.verbs import LostPin

@@ -14,7 +14,7 @@ from p2pfs import errors
 from p2pfs.cli.commands.top_state import NodeHistory, Sample, Snapshot, parse_counters
 from p2pfs.cli.invocation import Invocation, jsonable
 lazy from p2pfs.cli.commands.top_view import TopView
-lazy from p2pfs.client import Client
+lazy from p2pfs.client.client import Client
 
 POLL_INTERVAL_S = 2.0
 REQUEST_TIMEOUT_S = 10.0

@@ -5,27 +5,27 @@ from collections.abc import Callable, Sequence
 from functools import partial
 
 from p2pfs import errors
-from p2pfs.access import verbs as access
-from p2pfs.access.verbs import AccessKey, AccessToken, Invited, NewAccessKey
-from p2pfs.admin import verbs
-from p2pfs.admin.status_verbs import FACTS, METRICS, PEERS, STATUS, Facts, FactsRequest, Peer, Status
-from p2pfs.admin.verbs import Audited, CanStop, Collected, Drained, DrainStep, Forgotten, Impact, Revoked
 from p2pfs.buckets.verbs import PARITY, BucketParity, ParityRequest
 from p2pfs.client.answers import BucketQuota, Granted
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments, ref_text
 from p2pfs.client.part_files import local_path
 from p2pfs.client.rpc.routes import Route
-from p2pfs.conversion.verbs import CONVERT, RAISE, Converted, ConvertRequest, Raised, RaiseRequest
 from p2pfs.formats.crypt import is_link, without_key
 from p2pfs.formats.stripes.status_records import Backlog
 from p2pfs.protocol.verbs import Tick
-from p2pfs.repair.verbs import AuditStep, Scrubbed, ScrubStep
 from p2pfs.transfers.verbs import TRANSFERS, Transfer
+lazy from p2pfs.access import verbs as access
+lazy from p2pfs.access.verbs import AccessKey, AccessToken, Invited, NewAccessKey
+lazy from p2pfs.admin import verbs
+lazy from p2pfs.admin.status_verbs import FACTS, METRICS, PEERS, STATUS, Facts, FactsRequest, Peer, Status
+lazy from p2pfs.admin.verbs import Audited, CanStop, Collected, Drained, DrainStep, Forgotten, Impact, Revoked
 lazy from p2pfs.buckets.gateway_verbs import CHANGE, ROWS, RowQuery
 lazy from p2pfs.buckets.rows import OBJECT, PART, VERSION, bucket_row_key, to_bucket
 lazy from p2pfs.buckets.transactions import write_bucket
 lazy from p2pfs.client import client_certificate
+lazy from p2pfs.conversion.verbs import CONVERT, RAISE, Converted, ConvertRequest, Raised, RaiseRequest
+lazy from p2pfs.repair.verbs import AuditStep, Scrubbed, ScrubStep
 
 
 @checks_arguments

@@ -5,16 +5,24 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.admin.verbs import ACCEPTLOSS, LEADER, LeaderInfo, LeaderRequest
-from p2pfs.backup.verbs import MAKE_KIT, NOTE_KIT, SavedKit
 from p2pfs.client import part_files
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.backup.results import Exported, Merged, OnRow
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.calls import OnProgress
 from p2pfs.protocol.verbs import Streaming
-from p2pfs.restore.verbs import (
+lazy from p2pfs.admin.verbs import ACCEPTLOSS, LEADER, LeaderInfo, LeaderRequest
+lazy from p2pfs.backup import recovery_kit
+lazy from p2pfs.backup.recovery_kit import Kit
+lazy from p2pfs.backup.verbs import MAKE_KIT, NOTE_KIT, SavedKit
+lazy from p2pfs.client.backup import exporter
+lazy from p2pfs.client.backup.directory_layout import BackupFolder
+lazy from p2pfs.client.backup.importer import Importer, OutcomeCounter
+lazy from p2pfs.client.backup.results import Exported, Merged, OnRow
+lazy from p2pfs.client.kit_file import read_kit
+lazy from p2pfs.formats.crypt import key_export
+lazy from p2pfs.restore.ledger_merge import Scope
+lazy from p2pfs.restore.verbs import (
     DISCARD_CONFLICTS,
     LIST_CONFLICTS,
     RESTORE_CONFLICTS,
@@ -22,14 +30,6 @@ from p2pfs.restore.verbs import (
     ConflictsRequest,
     RowResult,
 )
-lazy from p2pfs.backup import recovery_kit
-lazy from p2pfs.backup.recovery_kit import Kit
-lazy from p2pfs.client.backup import exporter
-lazy from p2pfs.client.backup.directory_layout import BackupFolder
-lazy from p2pfs.client.backup.importer import Importer, OutcomeCounter
-lazy from p2pfs.client.kit_file import read_kit
-lazy from p2pfs.formats.crypt import key_export
-lazy from p2pfs.restore.ledger_merge import Scope
 
 
 class RecoveryKit(NamedTuple):

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator, Sequence
 lazy import glob
 
 from p2pfs import errors
-from p2pfs.admin.verbs import APPLY, Applied, ApplyRequest
 from p2pfs.buckets.names import SCHEME, check_text, is_folder_name, split_name
 from p2pfs.buckets.verbs import (
     CREATEBUCKET,
@@ -26,6 +25,7 @@ from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.calls import OnProgress
 from p2pfs.pins.verbs import StoreOptions
+lazy from p2pfs.admin.verbs import APPLY, Applied, ApplyRequest
 lazy from p2pfs.client.apply_file import read_declarations
 lazy from p2pfs.client.download.get_objects import get_objects
 lazy from p2pfs.client.download.get_options import GetOptions

@@ -4,8 +4,13 @@ import os
 from collections.abc import Callable, Sequence
 
 from p2pfs import errors
-from p2pfs.admin.status_verbs import CLUSTER_DISKS
-from p2pfs.admin.verbs import (
+from p2pfs.client.api.client_base import ClientBase
+from p2pfs.client.argument_checks import checks_arguments
+from p2pfs.client.rpc.connection_pool import is_socket_path
+from p2pfs.formats.crypt import is_link
+from p2pfs.protocol.verbs import Tick
+lazy from p2pfs.admin.status_verbs import CLUSTER_DISKS
+lazy from p2pfs.admin.verbs import (
     DISK,
     IMPACT,
     RECOVER,
@@ -20,12 +25,7 @@ from p2pfs.admin.verbs import (
     ImpactRequest,
     RecoverRequest,
 )
-from p2pfs.client.api.client_base import ClientBase
-from p2pfs.client.argument_checks import checks_arguments
-from p2pfs.client.rpc.connection_pool import is_socket_path
-from p2pfs.disk_health.verbs import NODE_DISKS, DiskReport
-from p2pfs.formats.crypt import is_link
-from p2pfs.protocol.verbs import Tick
+lazy from p2pfs.disk_health.verbs import NODE_DISKS, DiskReport
 
 
 @checks_arguments

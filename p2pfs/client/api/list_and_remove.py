@@ -5,7 +5,6 @@ from collections.abc import Generator, Iterable, Iterator
 from operator import attrgetter
 
 from p2pfs import errors
-from p2pfs.admin.status_verbs import EXPLAIN, Explanation, Placement
 from p2pfs.buckets.names import SCHEME
 from p2pfs.buckets.verbs import Bucket, ByBucket
 from p2pfs.client.answers import Listed, PinRow
@@ -14,7 +13,6 @@ from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
 from p2pfs.client.rpc.calls import ResponseStream
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.crypt import is_link
-from p2pfs.health.verbs import ROOM, Room
 from p2pfs.pins.verbs import (
     LIST,
     LIST_BUCKETS,
@@ -40,6 +38,8 @@ from p2pfs.pins.verbs import (
     Stat,
     Version,
 )
+lazy from p2pfs.admin.status_verbs import EXPLAIN, Explanation, Placement
+lazy from p2pfs.health.verbs import ROOM, Room
 lazy from p2pfs.local.tree_walk import MAX_TREE_DEPTH
 
 PAGE_ROWS = 100

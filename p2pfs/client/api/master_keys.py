@@ -7,17 +7,16 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.buckets.master_keys import verbs
-from p2pfs.buckets.master_keys.verbs import KeyListing, KeyRequest, MasterKey
 from p2pfs.client import part_files
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import checks_arguments
 from p2pfs.client.part_files import local_errors, local_path
-from p2pfs.restore.verbs import KMS_REBIND, Rebound
-lazy from p2pfs.buckets.master_keys import key_text, wrapping
+lazy from p2pfs.buckets.master_keys import key_text, verbs, wrapping
 lazy from p2pfs.buckets.master_keys.key_text import Key
+lazy from p2pfs.buckets.master_keys.verbs import KeyListing, KeyRequest, MasterKey
 lazy from p2pfs.client.kit_file import is_kit, read_kit
 lazy from p2pfs.formats.crypt import key_export
+lazy from p2pfs.restore.verbs import KMS_REBIND, Rebound
 
 POLL_S = 0.5
 

@@ -8,10 +8,10 @@ from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import check_finite, checks_arguments
 from p2pfs.client.rpc.calls import OnProgress
 from p2pfs.formats.json_records import decode
-from p2pfs.mirror.verbs import LIST_MIRRORS, MIRRORS, Command, MirrorEntry, MirrorResult, MirrorState
 from p2pfs.protocol import wire
 from p2pfs.protocol.verbs import Progress
 lazy from p2pfs.client.mirror_credentials import read_credentials, read_secrets
+lazy from p2pfs.mirror.verbs import LIST_MIRRORS, MIRRORS, Command, MirrorEntry, MirrorResult, MirrorState
 
 OnEntry = Callable[[MirrorEntry], None]
 

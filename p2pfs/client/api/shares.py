@@ -7,7 +7,7 @@ from p2pfs.client.api.client_base import ClientBase
 from p2pfs.client.argument_checks import Ref, check_finite, checks_arguments, ref_text
 from p2pfs.formats.crypt import is_link
 from p2pfs.protocol.verbs import Streaming
-from p2pfs.shares.verbs import LIST_SHARES, NEW_SHARE, REVOKE_SHARE, Share, ShareRequest
+lazy from p2pfs.shares.verbs import LIST_SHARES, NEW_SHARE, REVOKE_SHARE, Share, ShareRequest
 
 DEFAULT_EXPIRES_S = 7 * 24 * 3600
 

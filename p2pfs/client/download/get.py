@@ -10,7 +10,6 @@ from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, parse_att
 from p2pfs.client.download.get_file import symlink_target
 from p2pfs.client.download.get_options import GetOptions
 from p2pfs.client.download.partial_directory import UNDELIVERED, is_unfinished
-from p2pfs.client.download.single_file import SingleFile
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.tally import Tally
@@ -19,6 +18,7 @@ from p2pfs.local.origin import Origin
 from p2pfs.pins.verbs import RESOLVE, STAT, ByRef, Stat
 lazy from p2pfs.client.download import decrypt
 lazy from p2pfs.client.download.get_directory import DirDownload
+lazy from p2pfs.client.download.single_file import SingleFile
 lazy from p2pfs.client.download.update_directory import DirUpdate, should_update
 
 

@@ -15,7 +15,6 @@ from itertools import batched
 from typing import NamedTuple, Protocol
 
 from p2pfs import errors
-from p2pfs.catalog.pins import MAX_COUNT
 from p2pfs.client import part_files
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
@@ -44,6 +43,7 @@ from p2pfs.formats.ipld.unixfs import TYPE_DIRECTORY, UnixFs
 from p2pfs.local.origin import Origin
 from p2pfs.pins.verbs import READS
 from p2pfs.protocol import block_batch, wire
+lazy from p2pfs.catalog.pins import MAX_COUNT
 lazy from p2pfs.client.download.atomic_replace import Destination
 lazy from p2pfs.formats.crypt.directory_index import IndexRow
 lazy from p2pfs.formats.crypt.encrypted_content import EncryptedContent

@@ -6,13 +6,13 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME
-from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.source_notes import SourceNotes
 from p2pfs.local.origin import Origin
 from p2pfs.pins.verbs import NOTES, ByRef
+lazy from p2pfs.catalog.pin_notes import PinNotes
 
 
 class GetOptions(NamedTuple):

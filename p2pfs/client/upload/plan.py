@@ -8,7 +8,6 @@ import contextlib
 import enum
 import os
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2pfs import errors
@@ -117,12 +116,11 @@ class StoredRange(NamedTuple):
     source: int
 
 
-@dataclass
 class _OpenDirectory:
-    id: int
-    event: Event
-    is_linked: bool = True
-    """Whether all its entries so far have a link."""
+    def __init__(self, id: int, event: Event) -> None:
+        self.id, self.event = id, event
+        self.is_linked = True
+        """Whether all its entries so far have a link."""
 
 
 class Plan:

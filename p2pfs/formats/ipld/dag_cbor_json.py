@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Any, NoReturn
 
-import cbor2
+lazy import cbor2
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID, DAG_CBOR

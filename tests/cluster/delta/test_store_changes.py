@@ -418,6 +418,17 @@ def test_a_first_store_loads_no_slow_modules(cluster, tls_dir, rng, name, place)
     assert subprocess.check_output([sys.executable, "-c", code], text=True).splitlines()[-1] == "[]"
 
 
+@pytest.mark.parametrize("command", [["store", "--name={}", "tree"], ["get", "--update", "--output=tree", "{}"]])
+def test_an_update_loads_nothing_for_operators(cluster, tls_dir, local, rng, command):
+    name = f"loads-{command[0]}"
+    local.store(make_tree(Path("tree"), rng, 2, 3), name=name)
+    words = [f"--node={cluster[0].address}", f"--tls-dir={tls_dir}", *(it.format(name) for it in command)]
+    slow = {"cbor2", "dataclasses", *(f"p2pfs.{it}.verbs" for it in ("access", "admin", "health", "repair", "restore"))}
+    code = f"import sys; from p2pfs.cli import main; assert not main({words}); print(sorted({slow} & set(sys.modules)))"
+    subprocess.run([sys.executable, "-c", code], check=True)  # the first command asks for the members
+    assert subprocess.check_output([sys.executable, "-c", code], text=True).splitlines()[-1] == "[]"
+
+
 def test_a_local_store_makes_no_plan_if_it_knows_no_file(local, rng, name, settled, monkeypatch):
     local.store(tree := make_tree(Path("tree"), rng, 2, 3), name=name)
     for file in tree.glob("*/*"):

@@ -2,6 +2,8 @@
 
 import contextlib
 import json
+import subprocess
+import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -55,3 +57,8 @@ def test_answers_become_json() -> None:
     row = {"cid": TEXT, "name": "<b>", "was_removed": True}
     assert json.loads(json.dumps(as_json(iter([RESTORED])))) == [row]
     assert as_json(Repinned([RESTORED])) == {"restored": [row]}
+
+
+def test_the_library_gives_its_results_a_table():
+    code = "from p2pfs import Client; Client; from p2pfs.admin.status_verbs import Status; Status._repr_html_"
+    subprocess.run([sys.executable, "-c", code], check=True)

@@ -7,12 +7,12 @@ then, in a database that moves to a nameless file as it grows. A match is only a
 import contextlib
 import itertools
 import os
-import pickle
 import sqlite3
 import stat
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Literal
+lazy import pickle
 
 from p2pfs import errors
 from p2pfs.client.download.atomic_replace import PART_NAME, Destination, PathParts, exists
