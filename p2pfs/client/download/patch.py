@@ -4,19 +4,17 @@ Nothing here is verified. The caller checks each leaf, as after an interruption,
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from itertools import batched
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.base.batched import batched_by_weight
-from p2pfs.base.thread_pool import ThreadPool
 from p2pfs.client import chunks
 from p2pfs.client.download.get_file import write_at
 from p2pfs.formats import delta
-from p2pfs.formats.delta import MARGIN_BYTES, WINDOW_BYTES, Chunk, FileRanges, Range
+from p2pfs.formats.delta import MARGIN_BYTES, WINDOW_BYTES, FileRanges, Range
 
-MIN_OVERLAPPED_BYTES = 32 << 20
-"""Cutting this much takes longer than the round trip that a wrong guess costs."""
 HOLE_BYTES = 64 << 10
 """Writes end at multiples of this, so that zeros become holes although they have shifted."""
 
@@ -45,7 +43,8 @@ def patch(files: Iterable[Patch], source: Source) -> None:
     windows = (window for file in files for window in _windows(file))
     for group in batched_by_weight(windows, _share_of_limits, 1):
         lacking: list[tuple[Patch, list[Range]]] = []
-        for file, (stored, own) in zip(group, _chunks_of(group, source), strict=True):
+        pairs = [chunks.Pair(it.missing, it.spare, partial(chunks.local_chunks, it.old_fd)) for it in group]
+        for file, (stored, own) in zip(group, chunks.of_both(pairs, source.describe), strict=True):
             if not (copies := delta.find_copies(stored, own) if stored else []):
                 continue
             for offset, length, old_offset in copies:
@@ -54,26 +53,6 @@ def patch(files: Iterable[Patch], source: Source) -> None:
             lacking += ((file, [*it]) for it in batched(delta.uncovered(file.missing.ranges, copies), delta.MAX_RANGES))
         fetched = source.read(file.missing._replace(ranges=ranges) for file, ranges in lacking)
         _write(((file, *it) for file, ranges in lacking for it in ranges), fetched, is_reused=False)
-
-
-def _chunks_of(group: list[Patch], source: Source) -> Iterable[tuple[list[Chunk], list[Chunk]]]:
-    """Return the stored and the local chunks of each window. For a large one, both sides work at the same time."""
-    def own(file: Patch, ranges: Sequence[Range]) -> list[Chunk]:
-        return chunks.local_chunks(file.old_fd, file.missing._replace(ranges=[*ranges]))
-
-    def describe(local: list[list[Chunk]]) -> list[list[Chunk]]:
-        return delta.describe_related([*zip((it.missing for it in group), local, strict=True)], source.describe)
-
-    if delta.total_bytes(group[0].spare) < MIN_OVERLAPPED_BYTES or len(group) > 1:
-        local = [own(it, it.spare) for it in group]
-        return zip(describe(local), local, strict=True)
-    # Related versions mostly show that in their first bytes, so the other side need not wait for the rest.
-    (file,), (start, stop) = group, group[0].spare[0]
-    head = own(file, [(start, min(stop, start + 2 * delta.SAMPLE_BYTES))])
-    with ThreadPool(1, "chunks") as pool:
-        whole = pool.submit(lambda: own(file, file.spare))
-        (stored,) = describe([head])
-        return [(stored or describe([whole.result()])[0], whole.result())]
 
 
 def _windows(file: Patch) -> Iterator[Patch]:

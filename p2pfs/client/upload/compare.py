@@ -213,16 +213,15 @@ class Comparison:
     def _decide_windows(self, windows: list[_Window]) -> None:
         asked = (leaf.cid for window in windows for leaf in window.leaves if leaf.multihash not in window.in_base)
         lacking = chunks.missing(self._calls, self._deadline, asked)
-        pairs: list[tuple[FileRanges, list[Chunk]]] = []
+        pairs: list[chunks.Pair] = []
         for window in windows:
             self._plan.add_copies(window.file, _whole_leaves(window, lacking))
             ranges = delta.joined((it.offset, it.offset + it.length) for it in window.leaves if it.cid in lacking)
-            own = _own_chunks(window.file, window.spare._replace(ranges=ranges)) if window.spare.ranges else []
-            pairs.append((window.spare, own))
+            pairs.append(chunks.Pair(window.spare, ranges, functools.partial(_own_chunks, window.file)))
         describe = functools.partial(chunks.stored_chunks, self._calls, self._deadline)
         # The chunks do not fit the ranges if a link in an imported base claims more bytes than its leaf has.
         with contextlib.suppress(*UNUSABLE, errors.ProtocolError):
-            for window, (_, own), old in zip(windows, pairs, delta.describe_related(pairs, describe), strict=True):
+            for window, (old, own) in zip(windows, chunks.of_both(pairs, describe), strict=True):
                 copies, base = delta.find_copies(own, old) if old else [], window.file.base or b""
                 self._plan.add_copies(window.file, (StoredRange(*it[:2], CID.decode(base), it.source) for it in copies))
                 shifted = (it.length for it in copies if it.offset != it.source)

@@ -101,7 +101,7 @@ def test_a_file_of_many_windows(update, relay, tree, rng, monkeypatch):
 
 @pytest.mark.parametrize("new_start", [1, MIB], ids=["same start", "other start"])
 def test_both_sides_cut_a_large_file_at_once(update, tree, rng, monkeypatch, new_start):
-    monkeypatch.setattr(patch, "MIN_OVERLAPPED_BYTES", MIB)
+    monkeypatch.setattr(chunks, "MIN_OVERLAPPED_BYTES", MIB)
     old = write(tree / "file", rng.randbytes(6 * MIB))
     update()
     write(tree / "file", rng.randbytes(new_start + 1) + old[new_start:])
@@ -516,7 +516,8 @@ def test_a_time_does_not_reach_the_other_names_of_a_file(local, remote, tree, rn
 AT_EXIT = """
 import atexit, sys
 from p2pfs import Client
-from p2pfs.client.download import get_file, patch
+from p2pfs.client import chunks
+from p2pfs.client.download import get_file
 
 def transfer():
     with Client(sys.argv[1], tls_dir=sys.argv[2]) as client:
@@ -524,7 +525,7 @@ def transfer():
         client.get(cid, "fresh")
         client.get(cid, "copy", update=True)
 
-get_file.FLUSH_BYTES = patch.MIN_OVERLAPPED_BYTES = 1 << 20
+get_file.FLUSH_BYTES = chunks.MIN_OVERLAPPED_BYTES = 1 << 20
 if sys.argv[3:]:
     import concurrent.futures.thread
 atexit.register(transfer)

@@ -8,6 +8,7 @@ import random
 import shutil
 import subprocess
 import sys
+import threading
 from pathlib import Path
 
 import pytest
@@ -15,6 +16,7 @@ import pytest
 from devtools.demo import is_same_tree
 from devtools.harness.block_copies import copies_of
 from p2pfs import errors
+from p2pfs.client import chunks
 from p2pfs.client.upload import compare, send_plan
 from p2pfs.formats import delta
 from p2pfs.formats.ipld import car
@@ -93,6 +95,24 @@ def test_new_text_in_a_changed_file_is_compressed(remote, relay, rng, name):
     new = write("file", old[:MIB] + rng.randbytes(MIB).hex().encode() + bytes(3 * MIB) + old[MIB:])
     relay.reset()
     assert remote.store("file", name=name).sent_bytes == 5 * MIB > 4 * relay.bytes and content(remote, name) == new
+
+
+@pytest.mark.parametrize("new_start", [1, MIB], ids=["same start", "other start"])
+def test_both_sides_cut_a_large_file_at_once(remote, rng, name, monkeypatch, new_start):
+    def describe(*args, real=chunks.stored_chunks):
+        is_asked.set()
+        return real(*args)
+
+    def cut(fd, file, real=chunks.local_chunks):
+        assert file.size < MIB or is_asked.wait(10)
+        return real(fd, file)
+
+    is_asked, old = threading.Event(), write("file", rng.randbytes(6 * MIB))
+    remote.store("file", name=name)
+    for attribute, value in (("MIN_OVERLAPPED_BYTES", MIB), ("stored_chunks", describe), ("local_chunks", cut)):
+        monkeypatch.setattr(chunks, attribute, value)
+    write("file", rng.randbytes(new_start + 1) + old[new_start:])
+    assert remote.store("file", name=name).sent_bytes < new_start + 30 * KB
 
 
 def test_a_better_chunker_is_named_only_for_shifted_content(remote, rng, name):
