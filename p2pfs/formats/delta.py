@@ -7,6 +7,7 @@ a store as for a get (docs/internals/DELTA.md).
 What is rebuilt is verified against its CID. So xxh3 is enough for chunks, and a collision costs only a second try.
 """
 
+import bisect
 import itertools
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -153,21 +154,28 @@ def max_signature_bytes(files: Iterable[FileRanges]) -> int:
 
 def find_copies(new: Iterable[Chunk], old: Sequence[Chunk]) -> list[Copy]:
     """Return the ranges of `new` that `old` has, each as long as possible."""
-    numbers = {digest: number for number, (_, _, digest) in enumerate(old)}
-    copies: list[Copy] = []
-    number = -1
+    numbers: dict[int, int] = {}
+    repeats: dict[int, list[int]] = {}
+    for number, (_, _, digest) in enumerate(old):
+        if (first := numbers.setdefault(digest, number)) != number:
+            repeats.setdefault(digest, [first]).append(number)
+    copies: list[list[int]] = []
+    following, ends = 0, None
     for offset, length, digest in new:
-        # Where a chunk repeats, as in a run of zeros, only its neighbour continues the last copy.
-        is_next = number + 1 < len(old) and old[number + 1][2] == digest
-        number = number + 1 if is_next else numbers.get(digest, -1)
+        # Of a chunk that repeats, take the next one in the old file. It may continue the last copy, as in a run of
+        # zeros, and otherwise is likely to be in the leaf that the node has just read.
+        if same := repeats.get(digest):
+            number = same[min(bisect.bisect_left(same, following), len(same) - 1)]
+        else:
+            number = numbers.get(digest, -1)
         if number < 0 or old[number][1] != length:
             continue
-        source, last = old[number][0], copies[-1] if copies else None
-        if last and (last.offset + last.length, last.source + last.length) == (offset, source):
-            copies[-1] = last._replace(length=last.length + length)
+        if (offset, source := old[number][0]) == ends:
+            copies[-1][1] += length
         else:
-            copies.append(Copy(offset, length, source))
-    return copies
+            copies.append([offset, length, source])
+        following, ends = number + 1, (offset + length, source + length)
+    return [Copy(*it) for it in copies]
 
 
 Describe = Callable[[list[FileRanges]], list[list[Chunk]]]

@@ -41,6 +41,11 @@ def test_chunks_do_not_depend_on_how_the_bytes_arrive(size):
     assert delta.sign((data[it : it + size] for it in range(0, len(data), size)), 512) == delta.sign([data], 512)
 
 
+def test_a_chunk_that_repeats_is_taken_from_nearby():
+    old = [(10 * number, 10, digest) for number, digest in enumerate([7, 1, 2, 7, 3, 7])]
+    assert delta.find_copies([(0, 10, 1), (10, 10, 99), (20, 10, 7)], old) == [Copy(0, 10, 10), Copy(20, 10, 30)]
+
+
 def test_a_run_of_zeros_is_one_copy():
     assert delta.find_copies(chunks(bytes(MIB)), chunks(bytes(MIB))) == [Copy(0, MIB, 0)]
 
