@@ -12,7 +12,7 @@ from p2pfs.buckets.names import SCHEME
 from p2pfs.config import Config
 from p2pfs.content.progress import keeping_alive
 from p2pfs.content.reading.read_ahead import ReadAhead
-from p2pfs.content.reading.reader import Chunks, Reader
+from p2pfs.content.reading.reader import Reader
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.stripes.find_blocks import BATCH_SIZE, find_blocks, find_incomplete
 from p2pfs.disks.local_store import LocalStore
@@ -21,6 +21,7 @@ from p2pfs.formats.delta import FileRanges
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.import_profile import profile
 from p2pfs.net.handler_session import Session, handles
+from p2pfs.net.pacing.sending import Chunks
 from p2pfs.pins import delta_verbs
 from p2pfs.pins.delta_verbs import Asked, Described, Missing, Previous, PreviousQuery
 from p2pfs.pins.resolve_ref import Resolver
