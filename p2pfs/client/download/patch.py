@@ -3,6 +3,7 @@
 Nothing here is verified. The caller checks each leaf, as after an interruption, and fetches those that are wrong.
 """
 
+import heapq
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import batched
@@ -13,7 +14,7 @@ from p2pfs.base.batched import batched_by_weight
 from p2pfs.client import chunks
 from p2pfs.client.download.get_file import write_at
 from p2pfs.formats import delta
-from p2pfs.formats.delta import MARGIN_BYTES, WINDOW_BYTES, FileRanges, Range
+from p2pfs.formats.delta import MARGIN_BYTES, WINDOW_BYTES, Copy, FileRanges, Range
 
 HOLE_BYTES = 64 << 10
 """Writes end at multiples of this, so that zeros become holes although they have shifted."""
@@ -42,17 +43,39 @@ def patch(files: Iterable[Patch], source: Source) -> None:
     """Patch files, as many in the same round trips as fit into one window. Raises OSError and the source's errors."""
     windows = (window for file in files for window in _windows(file))
     for group in batched_by_weight(windows, _share_of_limits, 1):
-        lacking: list[tuple[Patch, list[Range]]] = []
         pairs = [chunks.Pair(it.missing, it.spare, partial(chunks.local_chunks, it.old_fd)) for it in group]
-        for file, (stored, own) in zip(group, chunks.of_both(pairs, source.describe), strict=True):
-            if not (copies := delta.find_copies(stored, own) if stored else []):
-                continue
-            for offset, length, old_offset in copies:
-                pieces = chunks.read_range(file.old_fd, old_offset, old_offset + length)
-                _write([(file, offset, offset + length)], pieces, is_reused=True)
-            lacking += ((file, [*it]) for it in batched(delta.uncovered(file.missing.ranges, copies), delta.MAX_RANGES))
-        fetched = source.read(file.missing._replace(ranges=ranges) for file, ranges in lacking)
-        _write(((file, *it) for file, ranges in lacking for it in ranges), fetched, is_reused=False)
+        found = (delta.find_copies(new, old) if new else [] for new, old in chunks.of_both(pairs, source.describe))
+        _fill([(file, copies) for file, copies in zip(group, found, strict=True) if copies], source)
+
+
+def _fill(files: Sequence[tuple[Patch, list[Copy]]], source: Source) -> None:
+    """Write each file from its start to its end, so that the other side reads and sends while this one copies."""
+    fetched = _Fetched(source.read(
+        file.missing._replace(ranges=[*ranges])
+        for file, copies in files for ranges in batched(delta.uncovered(file.missing.ranges, copies), delta.MAX_RANGES)
+    ))
+    for file, copies in files:
+        for part in heapq.merge(copies, delta.uncovered(file.missing.ranges, copies)):
+            if isinstance(part, Copy):
+                _write(file, part.offset, chunks.read_range(file.old_fd, part.source, part.source + part.length), True)
+            else:
+                _write(file, part[0], fetched.take(part[1] - part[0]), False)
+    if any(fetched.take(1)):
+        raise errors.ProtocolError("more bytes arrived than the ranges have")
+
+
+class _Fetched:
+    """The bytes of consecutive ranges."""
+
+    def __init__(self, pieces: Iterable[bytes]) -> None:
+        self._pieces = filter(None, pieces)
+        self._rest = memoryview(next(self._pieces, b""))  # this sends the request
+
+    def take(self, length: int) -> Iterator[memoryview]:
+        while length and (rest := self._rest or memoryview(next(self._pieces, b""))):
+            piece, self._rest = rest[:length], rest[length:]
+            length -= len(piece)
+            yield piece
 
 
 def _windows(file: Patch) -> Iterator[Patch]:
@@ -74,14 +97,9 @@ def _clipped(ranges: Iterable[Range], first: int, last: int) -> list[Range]:
     return [(max(start, first), min(stop, last)) for start, stop in ranges if start < last and first < stop]
 
 
-def _write(ranges: Iterable[tuple[Patch, int, int]], pieces: Iterable[bytes], is_reused: bool) -> None:
-    rest, offset, stop = iter(ranges), 0, 0
+def _write(file: Patch, offset: int, pieces: Iterable[bytes | memoryview], is_reused: bool) -> None:
     for piece in (memoryview(it) for it in pieces):
         while piece:
-            if offset == stop:
-                if (following := next(rest, None)) is None:
-                    raise errors.ProtocolError("more bytes arrived than the ranges have")
-                file, offset, stop = following
-            write_at(file.fd, part := piece[: min(stop - offset, HOLE_BYTES - offset % HOLE_BYTES)], offset)
+            write_at(file.fd, part := piece[: HOLE_BYTES - offset % HOLE_BYTES], offset)
             file.on_bytes(len(part), is_reused)
             piece, offset = piece[len(part) :], offset + len(part)

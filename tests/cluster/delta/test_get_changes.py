@@ -90,6 +90,23 @@ def test_new_text_in_a_changed_file_is_compressed(update, relay, tree, rng):
     assert update().fetched_bytes > 5 * MIB > 4 * relay.bytes
 
 
+def test_the_node_sends_while_the_old_file_is_copied(update, tree, rng, monkeypatch):
+    def read(self, files, real=old_version.Rebuilder._read):
+        offsets.append(-1)
+        yield from real(self, files)
+
+    def write_at(fd, data, offset, real=patch.write_at):
+        offsets.append(offset)
+        real(fd, data, offset)
+
+    old, offsets = write(tree / "file", rng.randbytes(3 * MIB)), []
+    update()
+    monkeypatch.setattr(old_version.Rebuilder, "_read", read)
+    monkeypatch.setattr(patch, "write_at", write_at)
+    write(tree / "file", some_pages(old, rng))
+    assert update().fetched_bytes < MIB and offsets[0] == -1 and offsets == sorted(offsets)
+
+
 def test_a_file_of_many_windows(update, relay, tree, rng, monkeypatch):
     monkeypatch.setattr(patch, "WINDOW_BYTES", 2 * MIB + 7)
     monkeypatch.setattr(patch, "MARGIN_BYTES", MIB)
