@@ -83,6 +83,30 @@ def test_a_file_costs_what_has_changed(update, relay, tree, rng, chunker):
         assert update(chunker=chunker).fetched_bytes <= relay.bytes < most
 
 
+def test_new_text_in_a_changed_file_is_compressed(update, relay, tree, rng):
+    old = write(tree / "file", rng.randbytes(2 * MIB))
+    update()
+    write(tree / "file", old[:MIB] + b"x" + rng.randbytes(MIB).hex().encode() + b"y" * 3 * MIB + old[MIB:])
+    assert update().fetched_bytes > 5 * MIB > 4 * relay.bytes
+
+
+def test_the_node_sends_while_the_old_file_is_copied(update, tree, rng, monkeypatch):
+    def read(self, files, real=old_version.Rebuilder._read):
+        offsets.append(-1)
+        yield from real(self, files)
+
+    def write_at(fd, data, offset, real=patch.write_at):
+        offsets.append(offset)
+        real(fd, data, offset)
+
+    old, offsets = write(tree / "file", rng.randbytes(3 * MIB)), []
+    update()
+    monkeypatch.setattr(old_version.Rebuilder, "_read", read)
+    monkeypatch.setattr(patch, "write_at", write_at)
+    write(tree / "file", some_pages(old, rng))
+    assert update().fetched_bytes < MIB and offsets[0] == -1 and offsets == sorted(offsets)
+
+
 def test_a_file_of_many_windows(update, relay, tree, rng, monkeypatch):
     monkeypatch.setattr(patch, "WINDOW_BYTES", 2 * MIB + 7)
     monkeypatch.setattr(patch, "MARGIN_BYTES", MIB)
@@ -94,7 +118,7 @@ def test_a_file_of_many_windows(update, relay, tree, rng, monkeypatch):
 
 @pytest.mark.parametrize("new_start", [1, MIB], ids=["same start", "other start"])
 def test_both_sides_cut_a_large_file_at_once(update, tree, rng, monkeypatch, new_start):
-    monkeypatch.setattr(patch, "MIN_OVERLAPPED_BYTES", MIB)
+    monkeypatch.setattr(chunks, "MIN_OVERLAPPED_BYTES", MIB)
     old = write(tree / "file", rng.randbytes(6 * MIB))
     update()
     write(tree / "file", rng.randbytes(new_start + 1) + old[new_start:])
@@ -509,7 +533,8 @@ def test_a_time_does_not_reach_the_other_names_of_a_file(local, remote, tree, rn
 AT_EXIT = """
 import atexit, sys
 from p2pfs import Client
-from p2pfs.client.download import get_file, patch
+from p2pfs.client import chunks
+from p2pfs.client.download import get_file
 
 def transfer():
     with Client(sys.argv[1], tls_dir=sys.argv[2]) as client:
@@ -517,7 +542,7 @@ def transfer():
         client.get(cid, "fresh")
         client.get(cid, "copy", update=True)
 
-get_file.FLUSH_BYTES = patch.MIN_OVERLAPPED_BYTES = 1 << 20
+get_file.FLUSH_BYTES = chunks.MIN_OVERLAPPED_BYTES = 1 << 20
 if sys.argv[3:]:
     import concurrent.futures.thread
 atexit.register(transfer)
