@@ -46,6 +46,8 @@ JOBS = {
     "parts": Job("large PUT in parts", "PUT", "rclone"),
     "put256k": Job("256 KiB PUT", "PUT", "wrk", 256 * 1024),
     "get256k": Job("256 KiB GET", "GET", "wrk", 256 * 1024, "put256k"),
+    "put1m": Job("1 MiB PUT", "PUT", "wrk", MIB),
+    "get1m": Job("1 MiB GET", "GET", "wrk", MIB, "put1m"),
     "put4k": Job("4 KiB PUT", "PUT", "wrk", 4096),
     "get4k": Job("4 KiB GET", "GET", "wrk", 4096, "put4k"),
 }
