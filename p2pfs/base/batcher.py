@@ -19,6 +19,7 @@ class _Request[Q, A]:
     """A request that is waiting for its result."""
 
     item: Q
+    weight: int
     done: green.Event
     result: A | errors.P2pfsError | None = None
 
@@ -37,9 +38,9 @@ class Batcher[Q, A]:
         """`answer` takes a batch and returns one result per item, or raises a P2pfsError that fails them all.
 
         A batch weighs at most `max_weight`; a single heavier request is sent alone. Up to `concurrency` batches are in
-        flight, and a concurrent batch starts only when `min_batch` requests are waiting. If `min_batch` is over 1,
-        `answer` may run in a caller's greenlet: it then needs its own deadline, and killing that caller fails the
-        batch.
+        flight, and a concurrent batch starts only when `min_batch` requests are waiting, or enough to fill it. If
+        `min_batch` is over 1, `answer` may run in a caller's greenlet: it then needs its own deadline, and killing that
+        caller fails the batch.
         """
         self._group = group
         self._name = name
@@ -59,11 +60,11 @@ class Batcher[Q, A]:
 
         Raises DeadlinePassed if no batch completes for `timeout_s`.
         """
-        request: _Request[Q, A] = _Request(item, green.Event())
+        request: _Request[Q, A] = _Request(item, self._weigh(item), green.Event())
         self._waiting.append(request)
         self._arrived.set()
         try:
-            if self._running < self._concurrency and len(self._waiting) >= self._min_batch > 1:
+            if self._running < self._concurrency and self._min_batch > 1 and self._has_enough():
                 self._run_inline()
             elif self._is_due(self._running):
                 self._start_worker()
@@ -83,7 +84,10 @@ class Batcher[Q, A]:
 
     def _is_due(self, in_flight: int) -> bool:
         """Return whether a batch should start while `in_flight` batches are in flight."""
-        return in_flight < self._concurrency and len(self._waiting) >= (self._min_batch if in_flight else 1)
+        return in_flight < self._concurrency and (self._has_enough() if in_flight else bool(self._waiting))
+
+    def _has_enough(self) -> bool:
+        return len(self._waiting) >= self._min_batch or sum(it.weight for it in self._waiting) >= self._max_weight
 
     def _start_worker(self) -> None:
         self._running += 1
@@ -127,17 +131,15 @@ class Batcher[Q, A]:
         They would otherwise take turns with those that have waited meanwhile, and each half would pay for its seeks.
         """
         expected, until = min(self._min_batch, served + len(self._waiting)), time.monotonic() + seconds
-        while 1 < expected > len(self._waiting) and (left_s := until - time.monotonic()) > 0:
+        while 1 < expected > len(self._waiting) and (left_s := until - time.monotonic()) > 0 and not self._has_enough():
             self._arrived.clear()
             self._arrived.wait(left_s)
 
     def _next_batch(self) -> list[_Request[Q, A]]:
-        if len(self._waiting) == 1:  # it is sent whatever it weighs
-            return [self._waiting.popleft()]
         batch: list[_Request[Q, A]] = []
         weight = 0
         while self._waiting:
-            weight += self._weigh(self._waiting[0].item)
+            weight += self._waiting[0].weight
             if batch and weight > self._max_weight:
                 break
             batch.append(self._waiting.popleft())

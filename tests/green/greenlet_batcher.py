@@ -69,6 +69,15 @@ def test_concurrent_batch_needs_minimum_size(group: green.Group) -> None:
     assert slow.batches[2:] == [[6]] and results == [2]
 
 
+def test_a_full_batch_does_not_wait_for_the_minimum_size(group: green.Group) -> None:
+    slow = GatedDoubler()
+    batcher = Batcher(group, "doubled", slow, max_weight=10, concurrency=2, weigh=int, min_batch=8)
+    for number in (1, 4, 6):
+        submit(group, batcher, number)
+    green.sleep(0)
+    assert slow.batches == [[1], [4, 6]]
+
+
 def test_burst_is_split_into_batches(group: green.Group) -> None:
     slow = GatedDoubler()
     results = submit(group, Batcher(group, "doubled", slow, max_weight=10, concurrency=4, min_batch=2), 1, 2, 4, 5, 6)
