@@ -18,7 +18,9 @@ MAX_UPLOAD = 4 * MAX_MESSAGE
 MAX_ROWS = 1001
 """Maximum number of rows in one response: a page, plus one to show whether more follow."""
 MAX_OBJECTS = 32
-"""Maximum number of objects in one READOBJECTS or SENDLEAVES."""
+"""Maximum number of objects in one READOBJECTS."""
+MAX_LEAVES, MAX_LEAVES_BYTES = 16, 2 * MAX_BLOCK
+"""The limits of one READLEAVES or SENDLEAVES. Each member is then asked once."""
 _NEEDS = Right.ADMINISTER | Right.LOCAL
 
 _BucketName = Annotated[str, satisfies(is_bucket_name, "a bucket's name")]
@@ -183,5 +185,7 @@ WRITEOBJECTS = Verb("WRITEOBJECTS", NOTHING, list[SmallPutResult], _NEEDS, MAX_B
 """Its content is a batch of `SmallPut` (`protocol/object_batch.py`)."""
 READOBJECTS = Verb("READOBJECTS", list[Lookup], bytes, _NEEDS, MAX_MESSAGE)
 """The response is a batch with the newest row of each key, and its content if that is small and at hand."""
+READLEAVES = Verb("READLEAVES", list[LeafRequest], bytes, _NEEDS, MAX_MESSAGE)
+"""The response has a byte for each leaf, 0 if it is left out, and then the head and the range of each other one."""
 SENDLEAVES = Streaming("SENDLEAVES", list[LeafRequest], Tick, list[int], _NEEDS, MAX_MESSAGE, takes_descriptor=True)
 """A client's socket is passed for each leaf. The response has the bytes that each took without waiting."""

@@ -58,12 +58,6 @@ class StripeSource(Protocol):
     ) -> int:
         """Compute a leaf, unverified, and return its length, or 0 if a block is missing. It blocks."""
 
-    def read_cut(
-        self, leaves: Mapping[int, tuple[multihash.Multihash, memoryview]], use: Callable[[int, memoryview], None],
-        timeout_s: float,
-    ) -> set[int]:
-        """Return the keys of the leaves that are cut. A native thread passes those that arrive intact to `use`."""
-
     def learn_cuts(self, leaf: multihash.Multihash) -> bool:
         """Ask the members whether a leaf is cut, since its map may not have reached this node yet."""
 

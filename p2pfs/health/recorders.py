@@ -223,7 +223,10 @@ HISTORY = RecordFile("history.jsonl", Event, 1024 * 1024)
 # Samples client read and write traffic every few seconds, and keeps one hour of history.
 
 WRITE_VERBS = {"STORE", "IMPORT", "UPLOAD", "WRITEOBJECTS"}
-READ_VERBS = {"READ", "READS", "READOBJECTS", "SENDLEAVES", "FETCH", "SEND", "RESOLVE", "BLOCK", "EXPORT", "READPLAIN"}
+READ_VERBS = {
+    "READ", "READS", "READOBJECTS", "READLEAVES", "SENDLEAVES", "FETCH", "SEND", "RESOLVE", "BLOCK", "EXPORT",
+    "READPLAIN",
+}
 CONTENT_ROUTES = {"website", "share", "ipfs", "pins"}
 """S3 is counted by operation instead, because its port also answers health checks."""
 WIDTH = len(TrafficSample._fields)

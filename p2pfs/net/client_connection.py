@@ -103,7 +103,7 @@ class Connection:
 
     def request_scattered(
         self, name: str, *args: Any, header_bytes: int, views_for: Callable[[bytes, int], Sequence[memoryview]],
-        first_byte_s: float, body: bytes | None = None,
+        first_byte_s: float | None = None, body: bytes | None = None,
     ) -> Sequence[memoryview]:
         """Send a request whose response is a header and then pieces, and return the views that these have filled.
 

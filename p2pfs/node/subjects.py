@@ -140,7 +140,8 @@ class Subjects:
             MasterKeyHandlers(cluster, clock, ledger, master_keys),
             BucketHandlers(clock, ledger, objects, master_keys, policies),
             ObjectLookups(
-                local, engine.paced_buffers, ledger, objects, master_keys, engine.fetcher, stripes, engine.small_reader
+                local, engine.paced_buffers, ledger, objects, master_keys, engine.reader.runs, stripes,
+                engine.small_reader,
             ),
             ObjectWrites(
                 local, engine.own_buffers, engine.proposer, objects, master_keys, engine.fetcher, stripes, uploads,

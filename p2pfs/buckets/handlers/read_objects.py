@@ -1,32 +1,39 @@
-"""Handles READOBJECTS and SENDLEAVES, which batch the S3 gateway's reads to share round trips, and LISTOBJECTS."""
+"""Handles LISTOBJECTS, and the batches in which the S3 gateway's reads share round trips and jobs."""
 
 import contextlib
-import itertools
-import logging
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from stat import S_ISSOCK
 from typing import NamedTuple
 
-from p2pfs import errors, green
+from p2pfs import errors
 from p2pfs.buckets import verbs
 from p2pfs.buckets.bucket_objects import Objects, listed_objects
-from p2pfs.buckets.gateway_verbs import MAX_OBJECTS, READOBJECTS, SENDLEAVES, LeafRequest, Lookup
+from p2pfs.buckets.gateway_verbs import (
+    MAX_LEAVES,
+    MAX_LEAVES_BYTES,
+    MAX_OBJECTS,
+    READLEAVES,
+    READOBJECTS,
+    SENDLEAVES,
+    LeafRequest,
+    Lookup,
+)
 from p2pfs.buckets.master_keys.master_keys import MasterKeys
 from p2pfs.buckets.names import check_text, split_name
 from p2pfs.buckets.rows import OBJECT, object_of
 from p2pfs.buckets.verbs import ObjectsRequest
-from p2pfs.content.fetch_block import Fetcher
+from p2pfs.content.reading.runs import Run, RunReader, Wanted
 from p2pfs.content.reading.small_reads import SmallReader
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.disks.buffers import BufferPool
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.formats.ipld.cid import CID, RAW
-from p2pfs.formats.stripes.pieces import MIN_CONTENT_BYTES
 from p2pfs.ledger.replicated_ledger import ReplicatedLedger
 from p2pfs.ledger.rows import Row, RowKey
-from p2pfs.net.handler_session import Session, handles
+from p2pfs.net.handler_session import REPLIED, Replied, Session, handles
+from p2pfs.net.socket_sink import MIN_THREAD_BYTES
 from p2pfs.protocol import object_batch, wire
 from p2pfs.transfers.streams import decode_head, send_rows
 
@@ -40,7 +47,7 @@ class ObjectLookups:
     ledger: ReplicatedLedger
     objects: Objects
     master_keys: MasterKeys
-    fetcher: Fetcher
+    runs: RunReader
     stripes: StripeStore
     small_reader: SmallReader
 
@@ -68,22 +75,30 @@ class ObjectLookups:
             for row, cid in zip(rows, cids, strict=True)
         ])
 
+    @handles(READLEAVES)
+    def read_leaves(self, session: Session, requests: list[LeafRequest]) -> Replied:
+        """Respond with a range of each leaf, for clients whose TLS ends in the gateway."""
+        ranges = _leaf_ranges(requests)
+        with leaves_at_hand(self.runs, self.paced_buffers, ranges) as found:
+            flags = bytes(it in found for it in range(len(ranges)))
+            session.reply(flags, *(piece for it in sorted(found) for piece in found[it]))
+        return REPLIED
+
     @handles(SENDLEAVES)
-    def leaves(self, session: Session, requests: list[LeafRequest]) -> list[int]:
+    def send_leaves(self, session: Session, requests: list[LeafRequest]) -> list[int]:
         """Write a range of each leaf to the socket that was passed for it, as far as that takes no waiting."""
-        if len(requests) > MAX_OBJECTS:
-            raise errors.ProtocolError(f"{len(requests)} leaves were requested; the limit is {MAX_OBJECTS} per request")
+        ranges = _leaf_ranges(requests)
         # Close the sockets before responding: the gateway can only reset a connection if it holds the last descriptor.
         with contextlib.ExitStack() as stack:
             fds = []
             for _ in requests:
                 fds.append(session.take_descriptor(S_ISSOCK, "a connection"))
                 stack.callback(os.close, fds[-1])
-            ranges = list(map(_leaf_range, requests, fds))
-            if sum(it.size for it in ranges) > wire.MAX_BLOCK:
-                raise errors.TooBig(f"the leaves of one request must not total more than {wire.MAX_BLOCK} bytes")
-            with self.paced_buffers.share_for(session.quota_key).buffer() as scratch:
-                sent = send_leaves(self.local, self.fetcher, ranges, scratch)
+            if any(map(os.get_blocking, fds)):
+                raise errors.ProtocolError("SENDLEAVES requires non-blocking sockets")
+            with leaves_at_hand(self.runs, self.paced_buffers, ranges) as found:
+                is_short = sum(it.stop - it.start for it in ranges) < MIN_THREAD_BYTES
+                sent = write_each(fds, found) if is_short else self.local.run(write_each, fds, found)
         session.traffic.sent_bytes += sum(max(0, count - len(it.head)) for count, it in zip(sent, ranges, strict=True))
         return sent
 
@@ -100,71 +115,58 @@ def _small_cid(row: Row) -> CID | None:
     return CID.parse(obj.cid) if obj.cid and obj.size <= wire.MAX_SMALL else None
 
 
-def _leaf_range(request: LeafRequest, fd: int) -> LeafRange:
-    text, size, offset, length, head = request
-    cid = CID.parse(text)
-    if cid.codec != RAW or cid.is_identity or not 0 <= offset < offset + length <= size or os.get_blocking(fd):
-        raise errors.ProtocolError("SENDLEAVES requires a raw CID, a range within it, and a non-blocking socket")
-    return LeafRange(cid, size, offset, offset + length, fd, decode_head(head))
-
-
-# --- send leaves ---------------------------------------------------------------------------------------
-# Writes a batch of single-leaf files to HTTP clients' sockets, without waiting for any client.
-#
-# One job reads, verifies and sends all local leaves, so a leaf costs no greenlet and no thread switch of its own.
-
-log = logging.getLogger(__name__)
+# --- batches of leaves ---------------------------------------------------------------------------------
+# Objects of one leaf are read as one run, so that a leaf costs no greenlet, job or request to a member of its own.
 
 FETCH_TIMEOUT_S = 1.5
-"""How long the other clients of a batch wait for a leaf from a peer. It is then left out."""
+"""How long the other clients of a batch wait for a leaf that is not where it should be. It is then left out."""
+
+Found = dict[int, tuple[bytes, memoryview]]
+"""The head and the verified range of some leaves, by their index in the batch."""
 
 
 class LeafRange(NamedTuple):
-    """A range of a raw leaf of `size` bytes, and the non-blocking socket to write it to."""
+    """A range of a raw leaf of `size` bytes."""
 
     cid: CID
     size: int
     start: int
     stop: int
-    fd: int
     head: bytes = b""
     """What precedes the range, and is sent only with it."""
 
-    def send(self, leaf: memoryview) -> int:
-        """Write as much of the range as the socket accepts now, and return that count."""
-        try:
-            return os.writev(self.fd, [self.head, leaf[self.start : self.stop]])
-        except OSError:  # full or disconnected; the caller finds out which when it sends the rest
-            return 0
+
+def _leaf_ranges(requests: Sequence[LeafRequest]) -> list[LeafRange]:
+    if not 0 < len(requests) <= MAX_LEAVES:
+        raise errors.ProtocolError(f"{len(requests)} leaves were requested; the limit is {MAX_LEAVES} per request")
+    ranges = []
+    for text, size, offset, length, head in requests:
+        cid = CID.parse(text)
+        if cid.codec != RAW or cid.is_identity or not 0 <= offset < offset + length <= size <= wire.MAX_BLOCK:
+            raise errors.ProtocolError("each leaf requires a raw CID, the size of a block, and a range within that")
+        ranges.append(LeafRange(cid, size, offset, offset + length, decode_head(head)))
+    if sum(it.size for it in ranges) > MAX_LEAVES_BYTES:
+        raise errors.TooBig(f"the leaves of one request must not total more than {MAX_LEAVES_BYTES} bytes")
+    return ranges
 
 
-def send_leaves(local: LocalStore, fetcher: Fetcher, ranges: Sequence[LeafRange], scratch: memoryview) -> list[int]:
-    """Send each range from its verified leaf, and return the bytes sent of each: 0 if the leaf was not found in time.
+@contextlib.contextmanager
+def leaves_at_hand(runs: RunReader, buffers: BufferPool, ranges: Sequence[LeafRange]) -> Iterator[Found]:
+    """Lend the ranges whose leaves are found in time. A leaf that several clients want is read once. Raises Busy."""
+    wanted = list(dict.fromkeys(Wanted(it.cid, it.size) for it in ranges))
+    run = Run(buffers, str(id(wanted)), wanted, most=MAX_LEAVES)
+    with contextlib.closing(run.slots):
+        leaves = {Wanted(run.cids[at], len(it)): it for at, it in runs.read_at_hand(run, FETCH_TIMEOUT_S).items()}
+        yield {
+            index: (it.head, leaf[it.start : it.stop])
+            for index, it in enumerate(ranges) if (leaf := leaves.get(Wanted(it.cid, it.size)))
+        }
 
-    `scratch` is a pool buffer, and the sizes must not total more than its length.
-    """
-    sent = [0] * len(ranges)
 
-    def send(index: int, leaf: memoryview) -> None:
-        sent[index] = ranges[index].send(leaf)
-
-    def fetch(index: int, view: memoryview) -> None:
-        try:
-            send(index, view[: fetcher.remote_block(ranges[index].cid, view)])
-        except errors.P2pfsError as error:
-            log.info("a leaf is left out of its batch: %s", error)
-
-    ends = itertools.accumulate(it.size for it in ranges)
-    views = [scratch[end - it.size : end] for it, end in zip(ranges, ends, strict=True)]
-    large = {index: (it.cid.multihash, views[index]) for index, it in enumerate(ranges) if it.size >= MIN_CONTENT_BYTES}
-    cut = fetcher.stripes.read_cut(large, send, FETCH_TIMEOUT_S) if fetcher.stripes and large else set()
-    if not (whole := [index for index in range(len(ranges)) if index not in cut]):
-        return sent
-    blocks, group = [ranges[it].cid.multihash for it in whole], green.Group("leaves")
-    absent = local.read_each(blocks, scratch, lambda it, leaf: send(whole[it], leaf))
-    fetches = [group.spawn("fetch", fetch, whole[it], views[whole[it]]) for it in absent]
-    try:
-        green.wait(fetches, FETCH_TIMEOUT_S)
-    finally:
-        green.kill_all(fetches)
+def write_each(fds: Sequence[int], found: Found) -> list[int]:
+    """Write as much to each socket as it accepts now, and return those counts."""
+    sent = [0] * len(fds)
+    for index, pieces in found.items():
+        with contextlib.suppress(OSError):  # full or disconnected; the caller finds out which when it sends the rest
+            sent[index] = os.writev(fds[index], pieces)
     return sent

@@ -47,11 +47,12 @@ class Run:
     """The first of some blocks, as many as fit into the buffers of a run. The owner calls `slots.close`."""
 
     def __init__(
-        self, buffers: Buffers, key: str, wanted: Sequence[Wanted], wait_s: float = 60.0, check: Check = lambda: None
+        self, buffers: Buffers, key: str, wanted: Sequence[Wanted], wait_s: float = 60.0, check: Check = lambda: None,
+        most: int = RUN_BLOCKS,
     ) -> None:
         """`key` names its reader, which gets a share of the buffers for missed blocks. Raises Busy."""
         self.key = key
-        sizes = [it.size for it in wanted[:RUN_BLOCKS]] if len(wanted) > 1 else [MAX_BLOCK]
+        sizes = [it.size for it in wanted[:most]] if len(wanted) > 1 else [MAX_BLOCK]
         self.slots = Slots(buffers, sizes, wait_s, check)
         self.cids = [it.cid for it in wanted[: len(self.slots.views)]]
         self.skipped_disk: set[int] = set()
@@ -88,6 +89,10 @@ class Run:
     def _await_change(self) -> None:
         self._changed.clear()
         self._changed.wait()  # every read has timeouts of its own
+
+    def verified(self) -> dict[int, memoryview]:
+        """Return the blocks that have been read, by position."""
+        return {at: self.slots.views[at][:it] for at, it in self._outcomes.items() if isinstance(it, int)}
 
     def block(self, index: int) -> memoryview:
         """Wait for a verified block. Raises as `Fetcher.block` does."""
@@ -140,7 +145,7 @@ class RunReader:
     def read(self, slots: Sequence[Slot], consume: Callable[[], object] = bool) -> None:
         """Give these blocks their outcomes, also if it is killed. It raises only the errors of `consume`.
 
-        That is called once the quick read has ended, and runs while the blocks that it missed are being read.
+        That is called in this greenlet once the quick read has ended, while the missed blocks are being read.
         """
         start, quick, lengths = time.monotonic(), _QuickRead(self._local, self._fetcher), {}
         try:
@@ -155,6 +160,13 @@ class RunReader:
         finally:
             for run, position in slots:
                 run.cancel(position)
+
+    def read_at_hand(self, run: Run, patience_s: float) -> dict[int, memoryview]:
+        """Return the verified blocks by position, without those that the slow way does not bring in `patience_s`."""
+        slots, limit = [Slot(run, it) for it in range(len(run.cids))], green.deadline(patience_s, "a missed block")
+        with contextlib.suppress(errors.DeadlinePassed), contextlib.ExitStack() as after_quick_read:
+            self.read(slots, lambda: after_quick_read.enter_context(limit))  # the quick read has timeouts of its own
+        return run.verified()
 
     def _read_missed(self, slot: Slot, suspect: Suspect | FromParity | None, start: float) -> None:
         try:

@@ -17,13 +17,12 @@ from p2pfs.disks.index.dirty_blocks import DirtyBlocks
 from p2pfs.disks.index.stripe_index import IndexedStripe, StripeIndex, StripeIndexLost
 from p2pfs.disks.layout import INDEX
 from p2pfs.disks.local_store import LocalStore, count_write
-from p2pfs.disks.set.disk_queue import DiskStalled
 from p2pfs.disks.set.disk_set import DiskSet
 from p2pfs.disks.set.stripe_disks import Placed, StripeBlock, StripeDisks
 from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.stripes.stripe import Stripe
 
-SPARE_BUFFERS = 32
+SPARE_BUFFERS = 12
 MAX_LEAVES = 8192
 MAX_STRIPES_PER_LEAF = 4
 """A leaf has one for each code. A read may try all of them."""
@@ -49,7 +48,7 @@ class LocalStripes:
         self.proven_cuts = RecentCuts()
         """The stripes that this node has computed from their leaves."""
         self.buffers = SpareBuffers(SPARE_BUFFERS, is_huge=False)
-        """For pieces, which fill only a part."""
+        """For pieces, which may fill only a part."""
         self._on_upgrade = on_upgrade
         self._has_stripes = False
         self.received = DirtyBlocks()
@@ -126,11 +125,6 @@ class LocalStripes:
             self.local.verify(block, buffer)
             return True
         return False
-
-    def read_pieces(self, groups: Iterable[Sequence[Multihash]], use: Callable[[Multihash, memoryview], None]) -> None:
-        """Pass this node's pieces of some leaves to `use`, unverified, as far as that goes well. It blocks."""
-        with contextlib.suppress(errors.P2pfsError, DiskStalled):
-            self.on_disks.read_groups(groups, self.buffers, use)
 
     def put_many(self, blocks: Sequence[StripeBlock], is_verified: bool) -> list[Placed | errors.P2pfsError]:
         """Store each block on one disk, avoiding those of its earlier blocks. They are hashed and synced together.

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
 
 from p2pfs import errors, green
-from p2pfs.content.buffer_slots import lay_out
+from p2pfs.content.buffer_slots import RUN_BUFFERS, lay_out
 from p2pfs.content.fetch_block import FromParity, Holder
 from p2pfs.content.stripes import codec
 from p2pfs.content.stripes.block_exchange import StripeExchange
@@ -19,9 +19,10 @@ from p2pfs.content.stripes.rebuild import Blocks, gather, rebuild
 from p2pfs.content.stripes.rules.placement import Topology, place
 from p2pfs.content.stripes.rules.survival import Locations, survival_of
 from p2pfs.disks.blocks.direct_io import SpareBuffers, new_buffer
+from p2pfs.disks.local_store import Block
 from p2pfs.disks.set.disk_queue import DiskStalled
 from p2pfs.formats.ipld.cid import CID, RAW
-from p2pfs.formats.ipld.multihash import Multihash, match_each, matches
+from p2pfs.formats.ipld.multihash import Multihash, matches
 from p2pfs.formats.stripes.pieces import header_bytes
 from p2pfs.formats.stripes.stripe import Stripe
 from p2pfs.protocol.block_verbs import MAX_RUN_BLOCKS
@@ -158,13 +159,6 @@ class StripeReader:
                 log.warning("%s", length)
         return 0
 
-    def read_cut(
-        self, leaves: Mapping[int, tuple[Multihash, memoryview]], use: Callable[[int, memoryview], None],
-        timeout_s: float,
-    ) -> set[int]:
-        """See `StripeSource.read_cut`."""
-        return read_together(self._exchange, leaves, use, timeout_s) if self._exchange.here.may_know_cuts else set()
-
     def read_from(self, member: str, slots: Sequence[tuple[CID, memoryview]]) -> list[int]:
         """See `StripeSource.read_from`."""
         return self._exchange.get_run(member, slots)
@@ -283,8 +277,8 @@ class JoinedLeaf:
             it: "" if topology and not topology.hosts[id].is_reachable else id for it, id in enumerate(members)
         }
         """The member of each piece that is still to be read."""
-        self.local = {stripe.blocks[position]: position for position, id in enumerate(members) if id == me}
-        """The pieces that belong on this node."""
+        self.local = [position for position, id in enumerate(members) if id == me]
+        """The positions of the pieces that belong on this node."""
 
     @property
     def is_complete(self) -> bool:
@@ -303,37 +297,51 @@ class JoinedLeaf:
             self.missing.pop(position, None)
 
 
-def read_local(here: LocalStripes, leaves: Collection[JoinedLeaf]) -> None:
-    """Read the pieces that belong on this node. A leaf that several readers want is read once. It blocks."""
-    def add(piece: Multihash, data: memoryview) -> None:
-        for leaf in leaves:
-            if piece in leaf.local:
-                leaf.add(leaf.local[piece], data)
+Piece = tuple[JoinedLeaf, int]
+"""A leaf, and a position in its stripe."""
 
-    here.read_pieces(dict.fromkeys(tuple(it.local) for it in leaves), add)
+
+def _read_pieces(
+    here: LocalStripes, pieces: Sequence[Piece], read: Callable[[list[Block]], Sequence[int | errors.P2pfsError]]
+) -> None:
+    """Add pieces to their leaves, as far as that goes well. `read` gets a run of them at a time."""
+    with contextlib.suppress(errors.P2pfsError, DiskStalled):
+        while pieces:
+            sizes = [leaf.stripe.data_sizes[position] for leaf, position in pieces]
+            places = lay_out(sizes, RUN_BUFFERS)
+            with contextlib.ExitStack() as stack:
+                buffers = [stack.enter_context(here.buffers.borrowed()) for _ in range(places[-1][0] + 1)]
+                slots = [
+                    (leaf.stripe.blocks[position], buffers[buffer][start : start + size])
+                    for (leaf, position), size, (buffer, start) in zip(pieces, sizes, places, strict=False)
+                ]
+                lengths = read(slots)
+                for (leaf, position), (_, view), length in zip(pieces, slots, lengths, strict=False):
+                    if isinstance(length, int):
+                        leaf.add(position, view[:length])
+            pieces = pieces[len(lengths) :]
+
+
+def read_local(here: LocalStripes, leaves: Collection[JoinedLeaf]) -> None:
+    """Read the pieces that belong on this node. It blocks."""
+    _read_pieces(here, [(leaf, position) for leaf in leaves for position in leaf.local], here.local.store.read_many)
 
 
 def read_remote(exchange: StripeExchange, leaves: Collection[JoinedLeaf]) -> None:
-    """Read the other pieces of the leaves that they can complete, as far as that goes well, in runs."""
-    def read(id: str, pieces: list[tuple[JoinedLeaf, int]]) -> None:
-        with contextlib.suppress(errors.P2pfsError), exchange.here.buffers.borrowed() as buffer:
-            while pieces:
-                sizes = [leaf.stripe.data_sizes[position] for leaf, position in pieces[:MAX_RUN_BLOCKS]]
-                slots = [
-                    (CID(RAW, leaf.stripe.blocks[position]), buffer[start : start + size])
-                    for (leaf, position), size, (_, start) in zip(pieces, sizes, lay_out(sizes, 1), strict=False)
-                ]
-                for (_, view), length in zip(slots, exchange.get_run(id, slots), strict=True):
-                    leaf, position = pieces.pop(0)
-                    leaf.add(position, view[:length])
+    """Read the other pieces of the leaves that they can complete."""
+    def ask(id: str, slots: list[Block]) -> list[int]:
+        return exchange.get_run(id, [(CID(RAW, piece), view) for piece, view in slots[:MAX_RUN_BLOCKS]])
 
     cluster = exchange.cluster
-    by_member: dict[str, list[tuple[JoinedLeaf, int]]] = collections.defaultdict(list)
+    by_member: dict[str, list[Piece]] = collections.defaultdict(list)
     for leaf in leaves:
         if all(id not in ("", cluster.id) and not cluster.is_avoided(id) for id in leaf.missing.values()):
             for position, id in leaf.missing.items():
                 by_member[id].append((leaf, position))
-    green.run_all("pieces", [functools.partial(read, *it) for it in by_member.items()])
+    green.run_all("pieces", [
+        functools.partial(_read_pieces, exchange.here, pieces, functools.partial(ask, id))
+        for id, pieces in by_member.items()
+    ])
 
 
 def join_all(exchange: StripeExchange, leaves: Sequence[tuple[Stripe, memoryview]]) -> list[int]:
@@ -344,29 +352,3 @@ def join_all(exchange: StripeExchange, leaves: Sequence[tuple[Stripe, memoryview
         exchange.here.local.run(read_local, exchange.here, joined)
     read_remote(exchange, joined)
     return [it.length * it.is_complete for it in joined]
-
-
-def read_together(
-    exchange: StripeExchange, leaves: Mapping[int, tuple[Multihash, memoryview]],
-    use: Callable[[int, memoryview], None], timeout_s: float,
-) -> set[int]:
-    """See `StripeSource.read_cut`. This takes one job on a single machine, and otherwise two."""
-    def begin() -> None:
-        for key, (leaf, view) in leaves.items():
-            if (stripes := here.find(leaf)) and stripes[0].cut == leaf:
-                joined[key] = JoinedLeaf(exchange, topology, stripes[0], view)
-        read_local(here, joined.values())
-        finish(list(joined))
-
-    def finish(keys: Sequence[int]) -> None:
-        complete = {key: (it.stripe.cut, it.content) for key in keys if (it := joined[key]).is_complete}
-        for key in itertools.compress(complete, match_each(list(complete.values()))):
-            use(key, joined[key].content)
-
-    here, topology, joined = exchange.here, exchange.topology_unless_alone(), dict[int, JoinedLeaf]()
-    here.local.run(begin)
-    if rest := [key for key, it in joined.items() if not it.is_complete]:
-        with contextlib.suppress(errors.DeadlinePassed), green.deadline(timeout_s, "the pieces of leaves"):
-            read_remote(exchange, [joined[key] for key in rest])
-        here.local.run(finish, rest)
-    return set(joined)

@@ -7,7 +7,7 @@ With TLS this process reads from the node only what fits into that socket.
 import contextlib
 import socket
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 
 from p2pfs import errors, green
 from p2pfs.gateway.http.threads_and_buffers import SPOOL, compute, scratch
@@ -25,6 +25,11 @@ Read = Callable[[int, int], Iterator[bytes]]
 """Takes an offset and a length, and yields the bytes of that range."""
 Request = Callable[[], contextlib.AbstractContextManager[ResponseStream]]
 """Asks the node for a range, which it sends in parts."""
+SendTo = Callable[[socket.socket, bytes], int]
+"""Sends a head, which may be empty, and a range. Returns the bytes sent of both, which may be fewer than all.
+
+Raises OSError, P2pfsError.
+"""
 
 _generating = green.Semaphore(MAX_GENERATING)
 
@@ -51,6 +56,23 @@ def _send_records(sock: socket.socket, view: memoryview) -> int:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 0)
 
 
+def send_each(sends: Sequence[tuple[socket.socket, memoryview]]) -> list[bytes | OSError]:
+    """Encrypt and send for several clients in one job. No other greenlet may use their sockets meanwhile.
+
+    Each view should fit into its socket. One that did not after all is returned, since TLS has to be given it again.
+    """
+    def send_all() -> list[bytes | OSError]:
+        outcomes: list[bytes | OSError] = []
+        for sock, view in sends:
+            try:
+                outcomes.append(bytes(view[_send_records(sock, view) :]))
+            except OSError as error:
+                outcomes.append(error.with_traceback(None))  # it would form a reference cycle with this frame
+        return outcomes
+
+    return compute(sum(len(view) for _, view in sends), send_all)
+
+
 class ClientGone(ConnectionError):
     """The client disconnected after the node had written `sent` bytes to it."""
 
@@ -66,13 +88,11 @@ class NotSent(errors.Unready):
 class NodeRange(Iterator[bytes]):
     """A byte range of a file, which can be iterated here or written directly to the client's socket by the node."""
 
-    def __init__(self, request: Request, send_to: Callable[[socket.socket, bytes], int]) -> None:
-        """`send_to` sends a head, which may be empty, and the range.
-
-        It returns the bytes sent of both, which may be fewer than all. Raises OSError, P2pfsError.
-        """
+    def __init__(self, request: Request, send_to: SendTo, send_in_batch: SendTo | None = None) -> None:
+        """`send_in_batch` is tried first, also with TLS, and may send nothing."""
         self.request = request
         self.send_to = send_to
+        self.send_in_batch = send_in_batch
         self._iterator = _parts(request)
 
     def __next__(self) -> bytes:
@@ -124,11 +144,13 @@ class RangeBody:
             pieces = self._read(self._offset, self.length)
             if not isinstance(pieces, NodeRange):
                 self._send_pieces(sock, pieces)
+            elif pieces.send_in_batch and self._delegate(sock, pieces.send_in_batch, is_optional=True):
+                continue
             elif isinstance(sock, ssl.SSLSocket):  # only this process has the TLS state
                 with contextlib.closing(_fitting_pieces(pieces.request, SocketSink(sock))) as fitting:
                     self._send_pieces(sock, fitting)
             else:
-                self._let_node_send(sock, pieces)
+                self._delegate(sock, pieces.send_to)
         self._send_head(sock, has_more=False)
         return self.sent
 
@@ -151,21 +173,26 @@ class RangeBody:
         if self.length:
             raise errors.ProtocolError(f"{length} bytes were requested, {length - self.length} received")
 
-    def _let_node_send(self, sock: socket.socket, pieces: NodeRange) -> None:
+    def _delegate(self, sock: socket.socket, send_to: SendTo, is_optional: bool = False) -> bool:
+        """Let `send_to` send what it can. Return False if it `is_optional`, and has sent nothing."""
         head, self.head = self.head, b""
         try:
-            sent = pieces.send_to(sock, head)
+            sent = send_to(sock, head)
         except ClientGone as error:
             self._advance(max(0, error.sent - len(head)))
             raise
         except (NotSent, errors.Busy):  # after any other error, the node may have sent a part
             self.head = head
             raise
+        if not sent and is_optional:
+            self.head = head
+            return False
         if sent < len(head):
             send(sock, head[sent:], has_more=True)
         self._advance(max(0, sent - len(head)))
         if self.length:
             PacedSender(SocketSink(sock), SPOOL).await_room()
+        return True
 
     def __iter__(self) -> Iterator[bytes]:
         """Yield the body, for WSGI servers and tests that do not call `send_to`."""

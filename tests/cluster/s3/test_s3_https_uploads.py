@@ -13,6 +13,7 @@ import pytest
 
 from devtools.harness.certificates import self_signed
 from devtools.harness.cluster import Node
+from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.threads_and_buffers import THREADS
 from tests.cluster.buckets import serving
 from tests.cluster.s3.socket_uploader import Uploader, checksum
@@ -99,3 +100,19 @@ def test_a_broken_upload_stores_nothing(node: Node, size: int, ending: bytes) ->
                 pass
     with connect(node) as client:
         assert client.request("GET", "broken").outcome == (404, "NoSuchKey")
+
+
+def test_objects_of_one_leaf_are_read_in_batches(node: Node) -> None:
+    def check(size: int) -> None:
+        body = random.Random(f"leaf {size}").randbytes(size)
+        with connect(node) as client:
+            client.sock.sendall(client.head("PUT", f"leaf-{size}", size) + body)
+            assert client.response().headers["ETag"] == f'"{hashlib.md5(body).hexdigest()}"'
+            assert client.request("GET", f"leaf-{size}").body == body
+            client.sock.sendall(client.head("GET", f"leaf-{size}", headers={"range": "bytes=7-65535"}))
+            assert client.response().body == body[7:65536]
+
+    with ThreadPoolExecutor(12) as threads:
+        list(threads.map(check, [size - it for size in (70_000, MIB // 4 + 1, MIB) for it in range(4)]))
+    with NodeClient(str(node.control)) as control:
+        assert 'p2pfs_requests_total{outcome="OK",verb="READLEAVES"}' in control.metrics()

@@ -8,7 +8,8 @@ import pytest
 
 from p2pfs import green
 from p2pfs.buckets.handlers import read_objects
-from p2pfs.buckets.handlers.read_objects import LeafRange
+from p2pfs.buckets.handlers.read_objects import LeafRange, leaves_at_hand, write_each
+from p2pfs.content.reading.runs import RunReader
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from tests.green.world import ScriptedCluster
@@ -40,9 +41,10 @@ def send(world: ScriptedCluster, leaves: list[bytes], start: int = 0, gone: int 
     ranges = []
     for data, (ours, _) in zip(leaves, pairs, strict=True):
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * SIZE)
-        ranges.append(LeafRange(CID(RAW, multihash(SHA2_256, data)), len(data), start, len(data), ours.fileno()))
-    with world.paced.buffer() as scratch, green.deadline(10, "sending leaves"):
-        sent = read_objects.send_leaves(world.local, world.fetcher, ranges, scratch)
+        ranges.append(LeafRange(CID(RAW, multihash(SHA2_256, data)), len(data), start, len(data)))
+    runs = RunReader(world.local, world.fetcher, green.Group("test"))
+    with green.deadline(10, "sending leaves"), leaves_at_hand(runs, world.paced, ranges) as found:
+        sent = write_each([ours.fileno() for ours, _ in pairs], found)
     received = []
     for index, (ours, theirs) in enumerate(pairs):
         ours.close()
@@ -58,6 +60,12 @@ def test_each_client_gets_its_verified_range(world: ScriptedCluster, lies: bool)
     leaves += leaves[:2]
     world.peers["n0"].lies = lies
     assert send(world, leaves, start=7) == [data[7:] for data in leaves]
+
+
+def test_a_batch_asks_each_member_once(world: ScriptedCluster) -> None:
+    leaves = [leaf(world, "remote") for _ in range(12)]
+    assert send(world, leaves + leaves[:4]) == leaves + leaves[:4]
+    assert max(it.messages for it in world.peers.values()) == 1
 
 
 @pytest.mark.parametrize("where", ["local", "remote"])

@@ -11,6 +11,7 @@ import pytest
 from devtools.sim.cluster import Cluster, until
 from devtools.sim.loop import in_background
 from p2pfs import errors
+from p2pfs.buckets.handlers.read_objects import LeafRange, leaves_at_hand
 from p2pfs.cluster.swim.membership import Membership
 from p2pfs.content.stripes import components
 from p2pfs.content.stripes.batch_ingest import CutBatch
@@ -146,16 +147,17 @@ def test_a_batch_of_reads_may_repeat_a_leaf_and_takes_one_job_for_each_disk(fold
         return submit(disk, *arguments, **options)
 
     def read_batch():
-        wanted = {key: (block_of(it), memoryview(bytearray(len(it)))) for key, it in enumerate(contents)}
-        return machine.engine.stripes.reader.read_cut(wanted, lambda key, it: got.update({key: bytes(it)}), 9)
+        ranges = [LeafRange(CID(RAW, block_of(it)), len(it), 0, len(it)) for it in contents]
+        with leaves_at_hand(machine.engine.reader.runs, machine.engine.paced_buffers, ranges) as found:
+            return [bytes(leaf) for _, leaf in found.values()]
 
     machine, *_ = cluster = start(folder, disks, cluster__parity=code)
-    contents, got, jobs = [leaves(1) for _ in range(4)] * 2, {}, []
+    contents, jobs = [leaves(1) for _ in range(4)] * 2, []
     for content in contents:
         store(machine, content)
     cluster.settle()
     submit, Disk.submit = Disk.submit, counted
-    assert in_background(read_batch, machine.process)() == set(range(8)) and got == dict(enumerate(contents))
+    assert in_background(read_batch, machine.process)() == contents
     assert len(jobs) == len(set(jobs)) <= 4
 
 

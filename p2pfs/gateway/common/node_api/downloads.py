@@ -2,16 +2,17 @@
 
 import socket
 from functools import partial
+from itertools import accumulate, pairwise
 
 from p2pfs import errors
-from p2pfs.buckets.gateway_verbs import SENDLEAVES, LeafRequest
+from p2pfs.buckets.gateway_verbs import READLEAVES, SENDLEAVES, LeafRequest
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.gateway.common.node_api.transport import Transport
 from p2pfs.gateway.http.streaming import ClientGone, NodeRange, NotSent
 from p2pfs.pins.gateway_verbs import READPLAIN, SEND, Range
 from p2pfs.pins.verbs import BLOCK, READ, READS, ByCid, ReadRange
-from p2pfs.protocol import block_batch
+from p2pfs.protocol import block_batch, wire
 
 
 class Downloads:
@@ -19,6 +20,7 @@ class Downloads:
 
     def __init__(self, transport: Transport) -> None:
         self._calls, self._deadline, self._stream = transport.calls, transport.deadline, transport.stream
+        self._connection = transport.connection
 
     def node_range(self, ref: str, offset: int, length: int) -> NodeRange:
         """Return a range of a file, which can be read or sent directly to a client."""
@@ -44,6 +46,22 @@ class Downloads:
         """Let the node write each range to its client, as far as that takes no waiting. Return the bytes sent."""
         fds = tuple(client.fileno() for _, client in ranges)
         return self._calls.stream(self._deadline(), SENDLEAVES, [leaf for leaf, _ in ranges], fds).end
+
+    def read_leaves(self, leaves: list[LeafRequest], buffer: memoryview) -> list[memoryview]:
+        """Return the head and range of each leaf as one view of the buffer. It is empty for one that is left out."""
+        def views_for(flags: bytes, total: int) -> list[memoryview]:
+            sizes = [flag * (len(head) + length) for flag, (*_, length, head) in zip(flags, leaves, strict=False)]
+            if len(sizes) < len(leaves) or sum(sizes) != total or total > len(buffer):
+                raise errors.ProtocolError(f"{total} bytes do not match the leaves that were requested")
+            views.extend(buffer[start:end] for start, end in pairwise(accumulate(sizes, initial=0)))
+            return [buffer[:total]]
+
+        views: list[memoryview] = []
+        with self._connection() as connection:
+            connection.request_scattered(
+                READLEAVES.name, body=wire.encode_body(leaves), header_bytes=len(leaves), views_for=views_for
+            )
+        return views
 
     def small_blocks(self, cids: list[CID]) -> dict[CID, bytes]:
         """Fetch up to `block_batch.MAX_BLOCKS_PER_BATCH` verified raw blocks of at most 64 KiB each. The result may
