@@ -9,8 +9,9 @@ from p2pfs.buckets.rows import ObjectContent, WireRow
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.json_records import NOT_EMPTY, at_most, satisfies
 from p2pfs.ledger.rows import MAX_ORIGIN_CHARS, Origin, RowKey, Txn
+from p2pfs.protocol.arguments import NumberWord
 from p2pfs.protocol.rights import Right
-from p2pfs.protocol.verbs import MAX_BLOCK, MAX_MESSAGE, NOTHING, Streaming, Tick, Verb
+from p2pfs.protocol.verbs import MAX_BLOCK, MAX_MESSAGE, MAX_RUN, NOTHING, Streaming, Tick, Verb
 
 MAX_PARTS = 10_000
 MAX_UPLOAD = 4 * MAX_MESSAGE
@@ -61,12 +62,18 @@ class SmallPut(NamedTuple):
     bucket: _BucketName
     key: ObjectKey
     value: str
-    """The `Object` without its content."""
+    """The `Object` without its content. If it has no ETag, that becomes the MD5 of the content."""
     bucket_seq: int
     """The bucket's row by which the caller has decided on encryption and events."""
     replaces: int | None = None
     """The `seq` that the key's current row must have, or ABSENT. None replaces whatever is there."""
     origin: EventOrigin | None = None
+
+
+class ObjectsFollow(NamedTuple):
+    """The body is a batch whose header has this length, so that the node can read each content to its own place."""
+
+    header_bytes: NumberWord
 
 
 class SmallPutResult(NamedTuple):
@@ -181,7 +188,7 @@ CLOCK = Verb("ABOUT clock", NOTHING, Clock, _NEEDS)
 NODE_SETTINGS = Verb("ABOUT settings", NOTHING, NodeSettings, _NEEDS)
 UPLOAD = Streaming("UPLOAD", UploadRequest, Written, Committed, _NEEDS, MAX_UPLOAD, streams_in=True)
 """Progress precedes `Written`. After that, each COMMIT gets the response, or a part that names its conflict."""
-WRITEOBJECTS = Verb("WRITEOBJECTS", NOTHING, list[SmallPutResult], _NEEDS, MAX_BLOCK)
+WRITEOBJECTS = Verb("WRITEOBJECTS", ObjectsFollow, list[SmallPutResult], _NEEDS, MAX_MESSAGE + MAX_RUN)
 """Its content is a batch of `SmallPut` (`protocol/object_batch.py`)."""
 READOBJECTS = Verb("READOBJECTS", list[Lookup], bytes, _NEEDS, MAX_MESSAGE)
 """The response is a batch with the newest row of each key, and its content if that is small and at hand."""

@@ -395,7 +395,10 @@ class Batch(contextlib.ExitStack):
         groups: dict[tuple[Redundancy, bool], list[int]] = collections.defaultdict(list)
         for index, policy in enumerate(policies):
             groups[policy, self._uploads.stripes.needs_map(policy, len(contents[index]), is_leaf=True)].append(index)
-        green.run_all("write", [functools.partial(write_group, *kind, indexes) for kind, indexes in groups.items()])
+        green.run_all("write", [
+            functools.partial(write_group, policy, are_cut, indexes)
+            for (policy, are_cut), group in groups.items() for indexes in _split(group, contents, are_cut)
+        ])
         return [outcomes[index] for index in range(len(contents))]
 
     def _write_alike(
@@ -423,6 +426,19 @@ class Batch(contextlib.ExitStack):
             for upload in self._open:
                 commits.enter_context(upload.committing())
             return record()
+
+
+def _split(indexes: list[int], contents: Sequence[memoryview], are_cut: bool) -> list[list[int]]:
+    """Divide contents among as few uploads as can take them: replicas must fit into one message, stripes one map."""
+    limit = stripe_map.MAX_WITH_CUTS - 1 if are_cut else MAX_BLOCK
+    parts, room = list[list[int]](), -1
+    for index in indexes:
+        if (weight := 1 if are_cut else len(contents[index])) > room:
+            parts.append([])
+            room = limit
+        parts[-1].append(index)
+        room -= weight
+    return parts
 
 
 @contextlib.contextmanager

@@ -85,7 +85,7 @@ class Connection:
             return self._stream.read_body(self._final_reply(name, first_byte_s).length)
 
     def request_joined(
-        self, name: str, *args: Any, pieces: Sequence[Buffer], first_byte_s: float, head: bytes = b""
+        self, name: str, *args: Any, pieces: Sequence[Buffer], first_byte_s: float | None = None, head: bytes = b""
     ) -> bytes:
         """Like `request`, with a body that is a short `head` and several buffers, which are sent without a copy."""
         with _BreakOnError(self):

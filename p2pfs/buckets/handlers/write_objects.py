@@ -7,6 +7,7 @@ row can arrive for blocks that the node has stopped protecting.
 import contextlib
 import functools
 import hashlib
+import itertools
 import mimetypes
 import os
 from collections.abc import Iterator
@@ -20,6 +21,7 @@ from p2pfs.buckets.gateway_verbs import (
     UPLOAD,
     WRITEOBJECTS,
     Committed,
+    ObjectsFollow,
     Part,
     SmallPut,
     SmallPutResult,
@@ -32,6 +34,7 @@ from p2pfs.buckets.names import check_text, split_name
 from p2pfs.buckets.redundancy_policies import Policies
 from p2pfs.buckets.rows import PRIVATE_META, Object, ObjectContent, parse_object
 from p2pfs.buckets.verbs import BatchedObject, ByBucket
+from p2pfs.content.buffer_slots import Slots
 from p2pfs.content.fetch_block import Fetcher
 from p2pfs.content.stripes.batch_ingest import StoredLeaf
 from p2pfs.content.stripes.components import StripeStore
@@ -44,6 +47,7 @@ from p2pfs.disks.local_store import LocalStore
 from p2pfs.formats.crypt.segments import KEY_BYTES
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.balanced import BalancedLayout, DagLink
+from p2pfs.formats.ipld.multibuffer_hashes import md5_digests
 from p2pfs.formats.json_records import decode
 from p2pfs.formats.redundancy import Coding, Redundancy
 from p2pfs.formats.stripes.pieces import MIN_LEAF_BYTES
@@ -135,24 +139,47 @@ class ObjectWrites:
                     yield DagLink(span.cid, span.length, span.length)
 
     @handles(WRITEOBJECTS)
-    def write(self, session: Session, _: None) -> list[SmallPutResult]:
+    def write(self, session: Session, request: ObjectsFollow) -> list[SmallPutResult]:
         """Store objects of one leaf, and try once to commit each."""
+        requests, sizes = _read_header(session, request.header_bytes)
+        self.uploads.check_disk()
+        policies = self.policies.bucket_policies({it.bucket for it in requests})
+        objects = [parse_object(it.key, it.value) for it in requests]
+        leaves: list[StoredLeaf | errors.P2pfsError] = []
         outcomes: dict[int, Object | errors.P2pfsError | None] = {}
         puts: dict[int, Put] = {}
         with Batch(self.uploads) as batch:
-            with self._read_objects(session) as (items, contents):
-                requests = [decode(SmallPut, item) for item in items]
-                self.uploads.check_disk()
-                policies = self.policies.bucket_policies({request.bucket for request in requests})
-                leaves = batch.write(contents, [policies[request.bucket] for request in requests])
-                for index, (request, leaf) in enumerate(zip(requests, leaves, strict=True)):
-                    if isinstance(leaf, errors.P2pfsError):
-                        outcomes[index] = leaf
-                        continue
-                    new = parse_object(request.key, request.value).with_content(_content(leaf, len(contents[index])))
-                    puts[index] = Put(request.bucket, new, request.bucket_seq, request.replaces, request.origin)
+            while (first := len(leaves)) < len(requests):
+                with self._read_contents(session, sizes[first:]) as contents:
+                    run = slice(first, first + len(contents))
+                    objects[run] = self._with_etags(objects[run], contents)
+                    leaves += batch.write(contents, [policies[it.bucket] for it in requests[run]])
+            for index, (put, obj, leaf) in enumerate(zip(requests, objects, leaves, strict=True)):
+                if isinstance(leaf, errors.P2pfsError):
+                    outcomes[index] = leaf
+                    continue
+                new = obj.with_content(_content(leaf, sizes[index]))
+                puts[index] = Put(put.bucket, new, put.bucket_seq, put.replaces, put.origin)
             outcomes.update(zip(puts, batch.commit(lambda: self.objects.try_puts(list(puts.values()))), strict=True))
         return [_result(outcomes[index]) for index in range(len(requests))]
+
+    def _with_etags(self, objects: list[Object], contents: list[memoryview]) -> list[Object]:
+        untagged = [content for obj, content in zip(objects, contents, strict=True) if not obj.etag]
+        digests = iter(self.local.run(md5_digests, untagged) if untagged else ())
+        return [it if it.etag else it.replace(etag=next(digests).hex()) for it in objects]
+
+    @contextlib.contextmanager
+    def _read_contents(self, session: Session, sizes: list[int]) -> Iterator[list[memoryview]]:
+        """Yield the next contents, as many as fit into a run. Small ones do not wait for buffers behind large uploads.
+        """
+        if max(sizes) <= wire.MAX_SMALL and sum(sizes) <= wire.MAX_MESSAGE:
+            session.body_into(body := memoryview(bytearray(sum(sizes))))
+            yield [body[start:end] for start, end in itertools.pairwise(itertools.accumulate(sizes, initial=0))]
+            return
+        self.local.await_recount()  # wait before taking buffers, which readers also need
+        with contextlib.closing(Slots(self.own_buffers, sizes)) as slots:
+            session.body_into(*slots.views)
+            yield slots.views
 
     @contextlib.contextmanager
     def _read_objects(self, session: Session) -> Iterator[tuple[list[Any], list[memoryview]]]:
@@ -160,11 +187,10 @@ class ObjectWrites:
         if (length := session.unread_bytes) < direct_io.MIN_BYTES:
             yield _unpack(session.body())
             return
-        self.local.await_recount()  # wait before taking a buffer, which readers also need
+        self.local.await_recount()
         with self.own_buffers.buffer() as view, view[:length] as body:
             session.body_into(body)
-            items, contents = _unpack(body)
-            yield items, direct_io.align(view, length, contents)
+            yield _unpack(body)
 
     @handles(verbs.PUTOBJECTS)
     def put_objects(self, session: Session, request: ByBucket) -> None:
@@ -228,6 +254,18 @@ def _result(outcome: Object | errors.P2pfsError | None) -> SmallPutResult:
     if isinstance(outcome, errors.P2pfsError):
         return SmallPutResult(error=(outcome.token, str(outcome)))
     return SmallPutResult(None if outcome is None else outcome.value())
+
+
+def _read_header(session: Session, length: int) -> tuple[list[SmallPut], list[int]]:
+    """Return the objects of WRITEOBJECTS, and the sizes of the contents that follow."""
+    if length > min(wire.MAX_MESSAGE, session.unread_bytes):
+        raise errors.TooBig(f"a header of {length} bytes in a body of {session.unread_bytes}")
+    session.body_into(line := memoryview(bytearray(length)))
+    items = object_batch.parse_header(bytes(line), session.unread_bytes)
+    sizes = [size for _, size in items if size is not None and size <= wire.MAX_BLOCK]
+    if len(sizes) < len(items):
+        raise errors.ProtocolError("each object of the batch must have content, of at most one block")
+    return [decode(SmallPut, item) for item, _ in items], sizes
 
 
 def _unpack(body: bytes | memoryview) -> tuple[list[Any], list[memoryview]]:

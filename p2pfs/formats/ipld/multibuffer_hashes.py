@@ -7,6 +7,7 @@ is available.
 
 import contextlib
 import hashlib
+import itertools
 import struct
 from collections.abc import Sequence
 from typing import Literal
@@ -110,6 +111,18 @@ class Md5:
         if self._fallback is not None:
             return self._fallback.digest()
         return self._state_after(_last_blocks(self._rest, self.length, "little"))
+
+
+def md5_digests(inputs: Sequence[Buffer]) -> list[bytes]:
+    """Return the MD5 of each input. Eight of one length take about the time of two."""
+    digests = []
+    for group in itertools.batched(inputs, LANES, strict=False):
+        if sum(map(len, group)) > 2 * max(MIN_BYTES, *map(len, group)):
+            Md5.update_together(updates := [(Md5(), it) for it in group])
+            digests += [md5.digest() for md5, _ in updates]
+        else:
+            digests += [hashlib.md5(it, usedforsecurity=False).digest() for it in group]
+    return digests
 
 
 # --- the fastest SHA-256 of this machine ----------------------------------------------------------------

@@ -313,7 +313,7 @@ class Backend:
         if self._upload is not None and self._upload.unsent is not None:
             if written := self._try_batch(self._upload, cached, new, check):
                 return written
-            new = new.with_content(self._upload.send_unsent())
+            new = self._upload.send_unsent(new)
         is_plain = check is None and along_with is None and self._may_overwrite
         unread = transactions.put_unread(cached, new) if is_plain else None
         if unread and unread.version and self.commit(self._with_origin(cached, unread.txn._replace(turn=NEWCOMER))):

@@ -23,17 +23,19 @@ from p2pfs.gateway.common.node_api.uploads import ChunkSource, UploadStream
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.common.upload_body import UploadBody
 from p2pfs.gateway.http.body import Body, Decoder
+from p2pfs.gateway.http.threads_and_buffers import SPOOL
 from p2pfs.ledger.rows import RowKey, Txn, weight
 from p2pfs.net.pacing.budget import Budget
 from p2pfs.protocol import block_batch, object_batch, wire
+from p2pfs.protocol.block_verbs import MAX_RUN_BLOCKS
 
 MAX_BATCHES_IN_FLIGHT = 4
 WRITE_BATCH_THRESHOLD = 16
 """This many queued writes justify another batch in flight, which costs every node two fsyncs."""
-MEDIUM_BATCH_THRESHOLD = 6
+MEDIUM_BATCH_THRESHOLD = 12
 """The threshold for objects over `wire.MAX_SMALL`. They have their own batches, so they do not delay small ones."""
-MAX_BUFFERED_BYTES = 12 * 1024 * 1024
-"""While such objects of this total size are being written, further ones are streamed to the node."""
+MAX_BUFFERED_BYTES = 2 * wire.MAX_RUN
+"""Further such objects wait in the spool while it has memory. Beyond that, they are streamed to the node."""
 TIMEOUT_S = 60.0
 
 
@@ -56,6 +58,9 @@ class CheckedContent(Decoder, Protocol):
     def md5_elsewhere(self) -> contextlib.AbstractContextManager[dict[str, bytes]]:
         """Like `verify`, for the MD5 alone."""
 
+    def skip_md5(self) -> bool:
+        """Leave the MD5 out of `digests` if nothing is to be compared with it, and return whether that is so."""
+
 
 class ObjectUpload(contextlib.ExitStack):
     """Call one of the writing methods, and commit through `Backend.committing`, all within a `with` block.
@@ -64,7 +69,7 @@ class ObjectUpload(contextlib.ExitStack):
     """
 
     def __init__(self, node: NodeClient, bucket: str, small_objects: SmallObjects | None = None) -> None:
-        """With `small_objects`, the content may be unknown until the commit, which then has to be a `Backend.put`."""
+        """With `small_objects`, content and ETag may be unknown until the commit, which must be a `Backend.put`."""
         super().__init__()
         self._node = node
         self._bucket = bucket
@@ -77,8 +82,9 @@ class ObjectUpload(contextlib.ExitStack):
         """Write a request's body, encrypted if there is a key, and verify its checksums."""
         reader, small = UploadBody(body, content=payload), self._small_objects
         if small is not None and small.admits(size := _batched_size(payload, key)):
+            is_etag_later = key is None and size > wire.MAX_SMALL and payload.skip_md5()  # a batch fills the lanes
             self.unsent = plain = reader.read_all(lambda: self.enter_context(small.reserved(size)))
-            obj = template.replace(size=size, etag=payload.digests["MD5"].hex())
+            obj = template.replace(size=size, etag="" if is_etag_later else payload.digests["MD5"].hex())
             if key is None:
                 return obj
             self.unsent = Encryptor(key.key).encrypt(plain, is_last=True)
@@ -116,11 +122,13 @@ class ObjectUpload(contextlib.ExitStack):
         assert self._small_objects is not None and self.unsent is not None
         return self._small_objects.write(put, self.unsent)
 
-    def send_unsent(self) -> ObjectContent:
+    def send_unsent(self, obj: Object) -> Object:
         """Write the unsent content alone, so that its commit can take any number of attempts."""
         unsent, self.unsent = self.unsent, None
         assert unsent is not None
-        return self._open(UploadRequest(self._bucket)).write(lambda _: (chunk for chunk in [unsent])).content
+        stream = self._open(UploadRequest(self._bucket, md5=not obj.etag))
+        content, checksums = stream.write(lambda _: (chunk for chunk in [unsent]))
+        return obj.with_content(content).replace(etag=obj.etag or checksums["MD5"])
 
     def commit(self, change: Txn) -> int | RowKey:
         """Like `LedgerClient.change`. If nothing was written, as for a copy that shares content, it is just that."""
@@ -151,7 +159,8 @@ class SmallObjects:
             WRITE_BATCH_THRESHOLD
         )
         self._medium_writes: Batcher[tuple[SmallPut, bytes], Object | None] = Batcher(
-            group, "write", self._write_batch, wire.MAX_BLOCK, MAX_BATCHES_IN_FLIGHT, _weight, MEDIUM_BATCH_THRESHOLD
+            group, "write", self._write_batch, wire.MAX_RUN, MAX_BATCHES_IN_FLIGHT, _medium_weight,
+            MEDIUM_BATCH_THRESHOLD,
         )
         self._budget = Budget(MAX_BUFFERED_BYTES // wire.MAX_SMALL, MAX_BUFFERED_BYTES)
 
@@ -159,7 +168,8 @@ class SmallObjects:
         """Return whether content of this size should be read as a whole and passed to `write`."""
         if size <= wire.MAX_SMALL:
             return size > 0
-        return size <= wire.MAX_BLOCK and size <= self._node.uploads.leaf_bytes() and self._budget.has_room(size)
+        has_room = self._budget.has_room(size) or SPOOL.has_memory_for(wire.MAX_RUN)
+        return has_room and size <= wire.MAX_BLOCK and size <= self._node.uploads.leaf_bytes()
 
     @contextlib.contextmanager
     def reserved(self, size: int) -> Iterator[None]:
@@ -179,10 +189,15 @@ class SmallObjects:
         return writes.submit((put, content), TIMEOUT_S)
 
     def _write_batch(self, items: list[tuple[SmallPut, bytes]]) -> list[Object | errors.P2pfsError | None]:
-        body = object_batch.pack([
+        header = object_batch.header([
             (put._asdict() | {"origin": put.origin and put.origin._asdict()}, content) for put, content in items
         ])
-        results = self._node.transport.call(WRITEOBJECTS, None, body)
+        contents = [content for _, content in items]
+        if len(contents[0]) <= wire.MAX_SMALL:  # a copy costs less than a system call for each
+            contents = [b"".join(contents)]
+        with self._node.transport.connection() as connection:
+            response = connection.request_joined(WRITEOBJECTS.name, len(header), head=header, pieces=contents)
+        results = wire.decode_body(WRITEOBJECTS.response, response)
         return [_outcome(put, it) for (put, _), it in zip(items, results, strict=True)]
 
 
@@ -190,6 +205,12 @@ def _weight(item: tuple[SmallPut, bytes]) -> int:
     put, content = item
     # With this factor, the rows of the largest batch still fit in one Raft entry.
     return block_batch.weight(len(content) + 4 * weight(RowKey("", put.bucket, put.key), put.value))
+
+
+def _medium_weight(item: tuple[SmallPut, bytes]) -> int:
+    """A member takes one piece of each object of the largest batch in one request, and Raft their rows in one entry."""
+    put, content = item
+    return max(len(content), wire.MAX_RUN // MAX_RUN_BLOCKS, 16 * weight(RowKey("", put.bucket, put.key), put.value))
 
 
 def _outcome(put: SmallPut, result: SmallPutResult) -> Object | errors.P2pfsError | None:

@@ -132,6 +132,13 @@ class Payload:
         yield digests
         self._compare(digests, ["MD5"])
 
+    def skip_md5(self) -> bool:
+        """Compute no MD5, unless the client has sent one or wants it as a checksum. Return whether it is skipped."""
+        named = {*self.sent, *(it.algorithm for it in self._expected), self.algorithm and self.algorithm.name}
+        if is_skipped := "MD5" not in named:
+            del self._hashes["MD5"]
+        return is_skipped
+
     def _compare(self, digests: Mapping[str, bytes], algorithms: Collection[str]) -> None:
         for expected in self._expected:
             if expected.algorithm in algorithms and digests[expected.algorithm] != expected.digest:

@@ -17,11 +17,9 @@ class Transport:
     def __init__(self, calls: Calls, deadline: Callable[[], Deadline]) -> None:
         self.calls, self.deadline = calls, deadline
 
-    def call[Request, Response](
-        self, verb: Verb[Request, Response], request: Request, content: bytes | None = None
-    ) -> Response:
+    def call[Request, Response](self, verb: Verb[Request, Response], request: Request) -> Response:
         """See `Calls.call`."""
-        return self.calls.call(self.deadline(), verb, request, content)
+        return self.calls.call(self.deadline(), verb, request)
 
     def connection(self) -> AbstractContextManager[Connection]:
         """Lend a connection, for a request whose content moves between buffers without a copy."""

@@ -41,6 +41,12 @@ def test_sha256_of_any_number_of_inputs(variant, lengths):
     assert multibuffer_hashes.sha256_digests(inputs) == [hashlib.sha256(it).digest() for it in inputs]
 
 
+@given(st.lists(st.sampled_from(EDGES), max_size=20))
+def test_md5_of_any_number_of_inputs(variant, lengths):
+    inputs = [unaligned(*it) for it in enumerate(lengths)]
+    assert multibuffer_hashes.md5_digests(inputs) == [hashlib.md5(it).digest() for it in inputs]
+
+
 @given(st.lists(st.sampled_from(EDGES), max_size=multibuffer_hashes.LANES))
 def test_sha256_of_short_and_uneven_inputs_in_lanes(extension, lengths):
     inputs = [unaligned(*it) for it in enumerate(lengths)]
