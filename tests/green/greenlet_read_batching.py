@@ -135,7 +135,7 @@ def test_tls_clients_share_a_request_unless_their_leaf_is_left_out_or_does_not_f
 def test_a_tls_client_that_is_gone_fails_alone(downloads: TlsDownloads) -> None:
     downloads.on_batch = lambda: socket.socket.shutdown(downloads.ours[0], socket.SHUT_WR)
     assert downloads.outcomes() == [(OSError, b""), *[True] * 5]
-    assert downloads.batches == [6]
+    assert (downloads.batches, downloads.streamed) == ([6], [])
 
 
 def test_after_a_failed_batch_the_response_can_still_be_an_error(downloads: TlsDownloads) -> None:
