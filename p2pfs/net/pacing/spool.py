@@ -147,9 +147,6 @@ class Backlog:
     def take(self, size: int) -> bytes:
         """Remove and return the first `size` bytes, or all if there are fewer."""
         pieces, size = [], min(size, len(self))
-        if self._file is None and not self._consumed and size and len(whole := self._pieces[0]) == size:
-            self.consume(size)
-            return whole  # without a copy
         while size:
             pieces.append(self.peek(size)[:size])
             self.consume(len(pieces[-1]))
