@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 
 from p2pfs import errors, green, metrics
 from p2pfs.base.batcher import Batcher
-from p2pfs.disks.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_each, read_small
+from p2pfs.disks.blocks.io_jobs import IngestedLeaf, ingest_file_leaf, ingest_leaf, read_small
 from p2pfs.disks.blocks.store_interface import PutResult, Usage
 from p2pfs.disks.buffers import SMALL
 from p2pfs.disks.packs.pack_check import Checked
@@ -118,19 +118,6 @@ class LocalStore:
             if isinstance(outcome, errors.Corrupt):
                 self._report_corrupt(block)
         return outcomes
-
-    def read_each(
-        self, blocks: Sequence[Multihash], scratch: memoryview, use: Callable[[int, memoryview], None]
-    ) -> list[int]:
-        """Read and verify blocks in one job, which calls `use` with the index and content of each.
-
-        Returns the indexes of those that could not be read. `scratch` is a pool buffer.
-        """
-        failures = self.run(read_each, self.store, blocks, scratch, use)
-        for index, error in failures.items():
-            if isinstance(error, errors.Corrupt):
-                self._report_corrupt(blocks[index])
-        return list(failures)
 
     def _report_corrupt(self, block: Multihash) -> None:
         metrics.BLOCKS_CORRUPT.inc()

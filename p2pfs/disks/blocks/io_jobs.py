@@ -165,19 +165,6 @@ def read_small(
     return results
 
 
-def read_each(
-    store: BlockStore, blocks: Sequence[Multihash], scratch: memoryview, use: Callable[[int, memoryview], None]
-) -> dict[int, errors.P2pfsError]:
-    """Read and verify blocks, and call `use` with the index and content of each. Returns the errors by index."""
-    failures: dict[int, errors.P2pfsError] = {}
-    for index, block in enumerate(blocks):
-        try:
-            use(index, scratch[: store.read(block, scratch)])
-        except errors.P2pfsError as error:
-            failures[index] = error.with_traceback(None)  # it would form a reference cycle with this frame
-    return failures
-
-
 def file_has_leaves(fd: int, leaves: Sequence[tuple[Multihash, int, memoryview]]) -> list[bool]:
     """Return whether the file already holds each leaf at its offset. The views are scratch space of their sizes."""
     found, read = [False] * len(leaves), {}

@@ -43,16 +43,17 @@ class _Pages:
             self.copies.append((view[in_place:], scratch[at + in_place : at + len(view)]))
         self.vectors = [it for it in (*self.vectors, scratch[done:]) if it]
 
-    def transfer(self, call: _Transfer, fd: int, most_vectors: int) -> int:
-        """Move the pages, and return the offset at which the file has ended, or else `end` or more."""
-        vectors, at = self.vectors, self.start
-        while at < self.end and (count := _call_directly(call, fd, vectors[:most_vectors], at)):
-            at += count
-            while vectors and count >= len(vectors[0]):
-                count -= len(vectors.pop(0))
-            if count:
-                vectors[0] = vectors[0][count:]
-        return at
+
+def _transfer(call: _Transfer, fd: int, vectors: list[memoryview], span: range, most_vectors: int = MAX_VECTORS) -> int:
+    """Move a span of the file, and return the offset at which the file has ended, or else the span's end or more."""
+    at = span.start
+    while at < span.stop and (count := _call_directly(call, fd, vectors[:most_vectors], at)):
+        at += count
+        while vectors and count >= len(vectors[0]):
+            count -= len(vectors.pop(0))
+        if count:
+            vectors[0] = vectors[0][count:]
+    return at
 
 
 def _is_aligned(view: memoryview) -> bool:
@@ -79,13 +80,23 @@ def _bypass_cache(fd: int) -> None:
 
 def read(fd: int, ranges: Sequence[Range], is_direct: bool) -> int:
     """Fill the ranges, and return the offset up to which they are valid."""
+    if not is_direct:
+        return _read_cached(fd, ranges)
     pages = _Pages(ranges)
-    if is_direct:
-        _bypass_cache(fd)
-    end = pages.transfer(os.preadv, fd, MAX_VECTORS)
+    _bypass_cache(fd)
+    end = _transfer(os.preadv, fd, pages.vectors, range(pages.start, pages.end))
     for view, scratch in pages.copies:
         view[:] = scratch
     return end
+
+
+def _read_cached(fd: int, ranges: Sequence[Range]) -> int:
+    """This needs no alignment, and so no scratch buffer, whose new pages would cost more than the read."""
+    vectors, end = list[memoryview](), ranges[0][0]
+    for offset, view in ranges:
+        vectors += [memoryview(bytearray(offset - end)), view] if offset > end else [view]
+        end = offset + len(view)
+    return _transfer(os.preadv, fd, vectors, range(ranges[0][0], end))
 
 
 def write(fd: int, ranges: Sequence[Range], separates_blocks: bool) -> None:
@@ -100,5 +111,6 @@ def write(fd: int, ranges: Sequence[Range], separates_blocks: bool) -> None:
         most = MAX_EXTENT_BYTES
         pages.vectors = [it[at : at + most] for it in pages.vectors for at in range(0, len(it), most)]
     _bypass_cache(fd)
-    if pages.transfer(os.pwritev, fd, 1 if separates_blocks else MAX_VECTORS) < whole_pages(pages.end):
+    span, most_vectors = range(pages.start, pages.end), 1 if separates_blocks else MAX_VECTORS
+    if _transfer(os.pwritev, fd, pages.vectors, span, most_vectors) < whole_pages(pages.end):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

@@ -7,16 +7,13 @@ in the same order, which gives some disks their leaves and others their parity. 
 """
 
 import collections
-import contextlib
 import functools
 import itertools
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.disks.age_clock import stamp_ns
-from p2pfs.disks.blocks.direct_io import SpareBuffers
-from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.blocks.store_interface import invalid_puts
 from p2pfs.disks.index.live_block import Proposal
 from p2pfs.disks.set.disk_copies import (
@@ -98,37 +95,6 @@ class StripeDisks:
             if (store := disk.store) and (place := next(filter(None, map(store.index.place, blocks)), None)):
                 return on_each([disk], lambda it: it.packs.listed_in_order(place.pack)).get(disk) or []
         return []
-
-    def read_groups(
-        self, groups: Iterable[Sequence[Multihash]], buffers: SpareBuffers, use: Callable[[Multihash, memoryview], None]
-    ) -> None:
-        """Read the indexed blocks of a few groups, unverified, in a job for each disk. Raises P2pfsError, DiskStalled.
-
-        Handing a job to a disk's thread takes more CPU time than reading a piece.
-        """
-        def read(into: Mapping[Multihash, memoryview], store: DiskStore) -> list[tuple[Multihash, memoryview]]:
-            return [(block, buffer[: store.read_unchecked(block, buffer)]) for block, buffer in into.items()]
-
-        if sole := self._disks.sole:
-            with buffers.borrowed() as buffer:
-                for block in itertools.chain(*groups):
-                    use(block, buffer[: sole.read_unchecked(block, buffer)])
-            return
-        by_disk: dict[Disk, dict[Multihash, memoryview]] = collections.defaultdict(dict)
-        with contextlib.ExitStack() as stack:
-            for disk, block in (it for group in groups for it in self._find_group(group)):
-                by_disk[disk][block] = stack.enter_context(buffers.borrowed())
-            for job in [disk.submit(functools.partial(read, into)) for disk, into in by_disk.items()]:
-                for block, data in job.result():
-                    use(block, data)
-
-    def _find_group(self, group: Sequence[Multihash]) -> Iterator[tuple[Disk, Multihash]]:
-        taken: list[Disk] = []
-        for block in group:
-            likely = sorted(self._disks.ranked(shard_of(block)), key=taken.count)
-            if disk := next((it for it in likely if (store := it.store) and block in store.index), None):
-                taken.append(disk)
-                yield disk, block
 
     def put_many(self, blocks: Sequence[StripeBlock], is_verified: bool) -> list[Placed | errors.P2pfsError]:
         """Store one copy of each block, if possible on no disk that one of its earlier ones is on or on its way to.
