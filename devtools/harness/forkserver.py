@@ -74,7 +74,8 @@ class Process:
             return code
         pidfd = open_pidfd(self.pid)
         try:
-            select.select([pidfd], [], [], timeout)
+            (poll := select.poll()).register(pidfd, select.POLLIN)  # `select` takes no descriptor over 1023
+            poll.poll(None if timeout is None else 1000 * timeout)
         finally:
             os.close(pidfd)
         if (code := self.poll()) is None:
