@@ -119,6 +119,9 @@ class MemoryStore:
         """See `BlockStore.read_unchecked`."""
         return self.read(block, into)
 
+    def read_packed(self, blocks: Sequence[Multihash]) -> dict[Multihash, bytes]:
+        return {}
+
     def prefetch(self, blocks: Sequence[Multihash], is_final: bool = False) -> None:
         """See `BlockStore.prefetch`."""
 

@@ -157,6 +157,10 @@ class DiskStore:
         if is_final and self.index.packs.states:
             self.index.verify_absent(it for it in blocks if it not in self.index)
 
+    def read_packed(self, blocks: Sequence[Multihash]) -> dict[Multihash, bytes]:
+        """See `BlockStore.read_packed`."""
+        return self.packs.read_small(blocks)
+
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """See `BlockStore.read_many`."""
         outcomes: list[int | errors.P2pfsError] = []

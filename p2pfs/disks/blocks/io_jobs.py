@@ -153,13 +153,16 @@ def read_small(
     results: list[bytes | errors.P2pfsError] = []
     remaining = MAX_MESSAGE
     store.prefetch(blocks, is_final=True)
+    packed: dict[Multihash, bytes] = {}
+    with contextlib.suppress(errors.P2pfsError):
+        packed = store.read_packed(blocks) if len(blocks) > 1 else {}
     for block in blocks:
         try:
-            length = store.read(block, scratch) if remaining > 0 else 0
+            length = len(packed[block]) if block in packed else store.read(block, scratch) if remaining > 0 else 0
             remaining -= weight(length)
             if remaining < 0 or length > MAX_SMALL:
                 raise errors.TooBig("the block is too large for a batch, or the message is full")
-            results.append(bytes(scratch[:length]))
+            results.append(packed[block] if block in packed else bytes(scratch[:length]))
         except errors.P2pfsError as error:
             results.append(error)
     return results

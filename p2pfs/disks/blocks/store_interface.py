@@ -79,6 +79,9 @@ class BlockStore(Protocol):
         With `is_final`, those that are absent will be asked for too, which takes a check of the index.
         """
 
+    def read_packed(self, blocks: Sequence[Multihash]) -> dict[Multihash, bytes]:
+        """Return some of the small blocks, verified, if reading them together is quicker. `read` gets the others."""
+
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """Like `read_unchecked` for each block, into a view of any size. Returns its length or its error.
 

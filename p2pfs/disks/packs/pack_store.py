@@ -149,6 +149,10 @@ class PackStore:
             return {it: size for it, size in lengths.items() if matches(slots[it][0], slots[it][1][:size])}
         return lengths
 
+    def read_small(self, blocks: Sequence[Multihash]) -> dict[Multihash, bytes]:
+        """See `Records.read_small`."""
+        return self._look_up(lambda: self._records.read_small(blocks) or None) or {}
+
     def read_intact(self, blocks: Collection[Multihash]) -> dict[Multihash, memoryview]:
         """Like `read` for a few blocks. One that is corrupt is logged, and left out like an absent one."""
         slots = [

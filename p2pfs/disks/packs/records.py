@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from p2pfs import errors, metrics
+from p2pfs.base.batched import batched_by_weight
 from p2pfs.disks import layout
 from p2pfs.disks.age_clock import stamp_ns
 from p2pfs.disks.datadir import RESOURCE_ERRNOS
@@ -20,6 +21,7 @@ from p2pfs.disks.packs.pack_folder import PackFolder
 from p2pfs.disks.packs.pack_format import end_of
 from p2pfs.disks.packs.removals import Removals
 from p2pfs.formats.ipld.multihash import Multihash, matches, shard_of
+from p2pfs.protocol.wire import MAX_MESSAGE
 
 log = logging.getLogger(__name__)
 
@@ -103,18 +105,29 @@ class Records:
 
     def intact(self, blocks: Collection[Multihash], check: Check = Check.DEVICE) -> set[Multihash]:
         """Return the blocks whose records pass the check. Neighbours share a read."""
-        found, from_device = set(), check is Check.DEVICE
         records = sorted((place, it) for it in blocks if (place := self.index.place(it)))
         whole = [it for it in records if _is_read_whole(it[0], check)]
-        for run in _runs(whole, MAX_GAP_BYTES if from_device else MAX_CACHED_GAP_BYTES):
+        found = {block for block, _ in self._read_in_order(whole, check)}
+        return found.union(it for _, it in records if it not in found and self.probe(it, check) is not None)
+
+    def read_small(self, blocks: Iterable[Multihash]) -> dict[Multihash, bytes]:
+        """Return the first small blocks that fit into a message, verified. Whatever is odd is left to `read`."""
+        records = [(place, it) for it in blocks if (place := self.index.place(it)) and place.size <= MAX_SMALL_BYTES]
+        first = next(batched_by_weight(records, lambda it: it[0].size, MAX_MESSAGE), [])
+        return {block: bytes(data) for block, data in self._read_in_order(sorted(first), Check.HASH)}
+
+    def _read_in_order(
+        self, records: list[tuple[Place, Multihash]], check: Check
+    ) -> Iterator[tuple[Multihash, memoryview]]:
+        from_device = check is Check.DEVICE
+        for run in _runs(records, MAX_GAP_BYTES if from_device else MAX_CACHED_GAP_BYTES):
             (pack, start, _), (last, block) = run[0][0], run[-1]
             with contextlib.suppress(OSError, _Damaged):
                 data = self.folder.read(pack, start, end_of(block, last) - start, from_device)
                 for place, block in run:
                     record = data[place.offset - start : end_of(block, place) - start]
-                    if _content(record, block, place, check) is not None:
-                        found.add(block)
-        return found.union(it for _, it in records if it not in found and self.probe(it, check) is not None)
+                    if (content := _content(record, block, place, check)) is not None:
+                        yield block, content
 
     def probe(self, block: Multihash, check: Check = Check.HEADER) -> memoryview | None:
         """Like `read`, but a damaged record counts as absent."""

@@ -149,6 +149,18 @@ class MultiDiskStore:
             for disk, store in stores.items():
                 store.prefetch([it for it, targets in absent.items() if disk in targets], is_final)
 
+    def read_packed(self, blocks: Sequence[Multihash]) -> dict[Multihash, bytes]:
+        """See `BlockStore.read_packed`. The disks work in parallel, each in the order of its packs."""
+        if sole := self._disks.sole:
+            return sole.read_packed(blocks)
+        readable, wanted = self._disks.readable(), collections.defaultdict(list)
+        for block in blocks:
+            for disk in self._in_reading_order(block, self._listed(block, readable))[:1]:
+                wanted[disk.store].append(block)
+        disks = [it for it in readable if it.store in wanted]
+        found = on_each(disks, lambda store: store.read_packed(wanted[store]))
+        return {block: data for it in found.values() for block, data in it.items()}
+
     def read_many(self, slots: Sequence[tuple[Multihash, memoryview]]) -> list[int | errors.P2pfsError]:
         """See `BlockStore.read_many`. A disk reads its packed blocks in one job, so that neighbours share a seek.
 
