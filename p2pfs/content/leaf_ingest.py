@@ -60,17 +60,19 @@ class FileIngest:
 
     def __init__(
         self, ingest: Ingest, wants_sha256: bool, may_fail: bool = False, attributes: bytes = b"",
-        wants_md5: bool = False,
+        wants_md5: bool = False, on_wait: Callable[[], None] = lambda: None,
     ) -> None:
         """With `may_fail`, a read error in the source fails only this file, not the whole ingest.
 
         `attributes` is the result of `unixfs.encode_attributes`, or empty. Only a stream without them `wants_md5`.
+        `on_wait` is called when it begins to `wait`, from when on another file's leaves would follow its own.
         """
         self.ingest = ingest
         self._attributes = attributes
         self._inline: bytes | None = None
         """The whole content of a file that is inlined in its root."""
         self._may_fail = may_fail
+        self._on_wait = on_wait
         self._read_error: errors.Refused | None = None
         self._bytes = 0
         self._blocks = 0
@@ -235,6 +237,7 @@ class FileIngest:
     def wait(self) -> None:
         """Wait until all leaves so far are stored. Raises the first error, or Unread if only this file failed."""
         self._close(self._last)
+        self._on_wait()
         self.ingest.wait_for(self._last.done)
         if self._read_error is not None:
             raise ReadFailed(str(self._read_error)) from self._read_error

@@ -7,11 +7,12 @@ import os
 import stat
 from collections.abc import Callable, Iterable, Iterator
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.content.ingest import Ingest, PendingDirectory
 from p2pfs.content.leaf_ingest import FileIngest
 from p2pfs.content.progress import report_progress
+from p2pfs.disks.buffers import CHECK_S
 from p2pfs.formats.ipld.balanced import DagLink
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.directory import quote_name
@@ -29,8 +30,13 @@ from p2pfs.transfers.verbs import FILE_RECORDS, LeftOut, StoreProgress
 MAX_DEPTH = 512
 NON_ENTRY_RECORDS = ("PART", "LIVE", "META", "EXPECT")
 """Records that do not start an entry."""
+MAX_FILES_IN_FLIGHT = 32
+"""Of one directory tree, whose leaves are still being stored while the next file is read."""
 MAX_LINKS = 8192
 """The most links in one report of progress. A client that misses one only has to read that file again."""
+
+type _Stored = tuple[DagLink, str | None]
+"""A file's link, and its plain SHA-256 if that was wanted."""
 
 
 def ingest_progress(
@@ -84,6 +90,7 @@ class RecordParser:
         self._expected: tuple[CID, int] | None = None
         """The CID and size that the client has computed for the next FILE."""
         self._is_dropped = False
+        self._file_slots = green.Semaphore(MAX_FILES_IN_FLIGHT)
         self.left_out: list[LeftOut] = []
         self.checksums: dict[str, str] = {}
         """The digests that `wants_md5` or a SOCKET record asked for."""
@@ -168,8 +175,11 @@ class RecordParser:
             return self._folders[-1].expect(name)
         return lambda link: self._root.append((link, sha256))
 
-    def _new_file(self, attributes: bytes, may_fail: bool = False) -> FileIngest:
-        return FileIngest(self._ingest, self._wants_sha256 and not self._folders, may_fail, attributes, self._wants_md5)
+    def _new_file(
+        self, attributes: bytes, may_fail: bool = False, on_wait: Callable[[], None] = lambda: None
+    ) -> FileIngest:
+        wants_sha256 = self._wants_sha256 and not self._folders
+        return FileIngest(self._ingest, wants_sha256, may_fail, attributes, self._wants_md5, on_wait)
 
     def _file(self, name: bytes, attributes: bytes, expected: tuple[CID, int] | None) -> None:
         parts, reused_before = PartReader(self._session, self._reuse), self._reuse.reused_bytes if self._reuse else 0
@@ -216,46 +226,63 @@ class RecordParser:
         self._finish(b"", file)
 
     def _descriptor(self, name: bytes, keeps_attributes: bool) -> None:
-        fd = self._session.take_descriptor()
-        path = b"/".join([*self._names, name])
-
         def new_file(file_stat: os.stat_result) -> FileIngest:
             # Use the current attributes: the file may have been modified since the client looked at it.
             attributes = _attributes(*stat_attributes(file_stat)) if keeps_attributes else b""
-            return self._new_file(attributes, may_fail=self._is_live)
+            return self._new_file(attributes, may_fail=self._is_live, on_wait=is_added.set)
 
-        with self._ingest.source(fd):
-            if self._is_live:
-                self._live_descriptor(name, fd, path, new_file)
-                return
-            file = new_file(os.fstat(fd))
-            add_descriptor(file, fd, path)
-        self._finish(name, file)
+        def store() -> _Stored | None:
+            try:
+                with self._ingest.source(fd := self._session.take_descriptor()):
+                    if self._is_live:
+                        return self._store_live(fd, path, new_file, may_skip=is_in_folder)
+                    add_descriptor(file := new_file(os.fstat(fd)), fd, path)
+                return file.finish()
+            finally:
+                is_added.set()
 
-    def _live_descriptor(
-        self, name: bytes, fd: int, path: bytes, new_file: Callable[[os.stat_result], FileIngest]
-    ) -> None:
+        path, is_in_folder, is_added = b"/".join([*self._names, name]), bool(self._folders), green.Event()
+        self._add_file(name, store)
+        self._ingest.wait_for(is_added)
+
+    def _store_live(
+        self, fd: int, path: bytes, new_file: Callable[[os.stat_result], FileIngest], may_skip: bool
+    ) -> _Stored | None:
         try:
             link, sha256, is_stable = add_live_descriptor(new_file, fd, path)
         except ReadFailed as error:
-            if not self._folders:
+            if not may_skip:
                 raise
             self._report_skipped(path, str(error), "unread")
-            return
+            return None
         if not is_stable:
             self._report_skipped(path, f"{quote_name(path)} kept changing; it is stored as it was read", "changed")
-        self._add_entry(name, link, sha256)
+        return link, sha256
 
     def _report_skipped(self, path: bytes, reason: str, kind: str) -> None:
         self.left_out.append(LeftOut(os.fsdecode(path), reason, kind))
 
     def _finish(self, name: bytes, file: FileIngest, expected: CID | None = None) -> None:
         self._ingest.has_all_leaves = not self._folders
-        self._add_entry(name, *file.finish(), expected)
-        self.checksums |= file.checksums
+        self._add_file(name, file.finish, expected)
+        self.checksums |= {} if self._folders else file.checksums
 
-    def _add_entry(self, name: bytes, link: DagLink, sha256: str | None, expected: CID | None = None) -> None:
-        self._file_callback(name, expected, sha256)(link)
+    def _add_file(self, name: bytes, store: Callable[[], _Stored | None], expected: CID | None = None) -> None:
+        """Add the entry that `store` returns. In a directory it runs in the background, so that files share syncs."""
+        def store_in_folder() -> None:
+            try:
+                stored = store()
+            finally:
+                self._file_slots.release()
+            on_done(stored[0]) if stored else folder.close()
+
+        if self._folders:
+            while not self._file_slots.acquire(timeout=CHECK_S):
+                self._ingest.check()
+            folder, on_done = self._folders[-1], self._file_callback(name, expected)
+            self._ingest.spawn("file", store_in_folder)
+        elif stored := store():
+            self._file_callback(name, expected, stored[1])(stored[0])
 
     def _file_callback(
         self, name: bytes, expected: CID | None = None, sha256: str | None = None

@@ -14,7 +14,7 @@ from p2pfs.disks.packs import page_ranges
 from p2pfs.disks.packs.pack_folder import PackFolder
 from p2pfs.disks.set import pack_walk
 from p2pfs.metadata_copy.disk_copy import MetadataCopy
-from tests.sim.nodes.clusters import LEAF_BYTES, collect, leaves, read, start, store
+from tests.sim.nodes.clusters import LEAF_BYTES, collect, leaves, read, start, store, store_files
 
 pytestmark = pytest.mark.trouble
 
@@ -159,3 +159,27 @@ def test_a_drain_moves_stripes_in_the_order_of_the_packs(folder):
     a.cli("disk", "drain", "--wait", bay)
     assert len(order) > 150 and jumps(order) <= 10
     assert read(a, "file") == content
+
+
+def test_a_batch_of_small_files_is_read_in_the_order_of_each_disk(folder):
+    (a,) = start(folder, [4])
+    files = store_files(a, folder, "notes", 120)
+    reads = counting(PackFolder, "read")
+    a.ask("get", "notes", folder / "back")
+    assert all((folder / "back" / path.partition("/")[2]).read_bytes() == data for path, data in files.items())
+    assert len(reads) < len(files) / 4
+
+
+def test_the_files_of_a_directory_do_not_wait_for_each_others_syncs(folder):
+    def put_many(*args, **options):
+        gevent.sleep(1)
+        return real(*args, **options)
+
+    (a,) = start(folder, [4], cluster__parity="2+2", cluster__replicas="3")
+    (source := folder / "photos").mkdir()
+    for number in range(12):
+        (source / str(number)).write_bytes(leaves(2))
+    begin, real, DiskStore.put_many = time.monotonic(), DiskStore.put_many, put_many
+    a.ask("store", source)
+    assert time.monotonic() - begin < 6
+    assert all(read(a, f"photos/{it.name}") == it.read_bytes() for it in source.iterdir())
