@@ -18,7 +18,7 @@ help:  ## this list
 
 $(READY): setup.cfg setup.py
 	@python="$(PYTHON)"; test -n "$$python" || { echo 'Python 3.15 or newer is needed; make PYTHON=/path/to/it' >&2; exit 1; }; \
-	$$python -c 'import ensurepip' 2>/dev/null || { echo "$$python cannot make a venv; on Debian, run: apt install python3-venv" >&2; exit 1; }; \
+	$$python -c 'import ensurepip' 2>/dev/null || { echo "$$python cannot make a venv, because it lacks the module ensurepip" >&2; exit 1; }; \
 	echo "making .venv with $$python"; $$python -m venv --clear .venv
 	$(BIN)/pip install --quiet --disable-pip-version-check --editable '.[test,lint]'
 	@touch $@
@@ -89,18 +89,18 @@ fuzz: $(READY)  ## an hour of inputs that nobody thought of, for every parser of
 
 # Without the compiler and the headers, the package would silently lack the extensions.
 deb-tools:
-	@devtools/needs.sh deb debhelper gcc libssl-dev python3-dev
+	@devtools/needs.sh deb debhelper gcc libssl-dev patchelf
 
-deb: deb-tools $(READY)  ## dist/p2pfs_VERSION_ARCH.deb for the Debian that this is: service, man pages, completion, own packages inside
-	conf/debian/build $(BIN)/pip dist
+deb: deb-tools $(READY)  ## dist/p2pfs_VERSION_ARCH.deb for the Debian that this is: service, man pages, completion, own Python inside
+	conf/debian/build $(BIN)/python dist
 
 image-tools:
 	@command -v buildah >/dev/null || { echo 'make image needs buildah; on Debian, run: apt install buildah' >&2; exit 1; }
-	@test -n "$(BASE)" || test "$$(id -u)" = 0 || { echo 'make image needs root, or BASE=debian:trixie-slim' >&2; exit 1; }
-	@test -n "$(BASE)" || devtools/needs.sh image debootstrap
+	@test -n "$(BASE)" || test "$$(id -u)" = 0 || { echo 'make image needs root, or BASE=python:3.15-slim-trixie' >&2; exit 1; }
+	@test -n "$(BASE)" || devtools/needs.sh image binutils debootstrap patchelf
 
-# BASE: make image BASE=debian:trixie-slim. Without it, debootstrap makes one, which needs root.
-image: image-tools  ## dist/p2pfs_VERSION_ARCH.oci.tar and .docker.tar: the container image, built by buildah (docs/CONTAINERS.md)
+# BASE: make image BASE=python:3.15-slim-trixie. Without it, debootstrap makes one, which needs root and gets .venv's Python.
+image: image-tools $(if $(BASE),,$(READY))  ## dist/p2pfs_VERSION_ARCH.oci.tar and .docker.tar: the container image, built by buildah (docs/CONTAINERS.md)
 	conf/container/build dist $(BASE)
 
 # As root, with what `deb` and `image` need. The wheel is built from the sdist, which shows that that is complete.

@@ -7,11 +7,12 @@ hosting() {
     package=$(realpath "$1")
     trap 'exit 1' INT TERM
     cd "$(dirname "$0")/.."
-    if ! test -e .debian/made; then
+    packages=systemd-sysv,dbus,iproute2,ca-certificates,curl,procps  # no Python
+    if ! grep -qsx $packages .debian/made; then
+        rm -rf --one-file-system .debian
         # shellcheck source=/dev/null
-        debootstrap --variant=minbase --include=systemd-sysv,dbus,iproute2,curl,procps,python3 \
-            "$(. /etc/os-release && echo "$VERSION_CODENAME")" .debian > /dev/null
-        touch .debian/made
+        debootstrap --variant=minbase --include=$packages "$(. /etc/os-release && echo "$VERSION_CODENAME")" .debian > /dev/null
+        echo $packages > .debian/made
     fi
     root=$(mktemp -d)
     cgroup=
@@ -58,6 +59,13 @@ first_boot() {
     systemctl enable --now p2pfs-node
     is active
     show StatusText | grep 'listening on 127.0.0.1:4801'
+
+    echo "- its Python is its own, and the authorities and time zones are the system's"
+    fails command -v python3
+    grep -q /usr/lib/p2pfs/.*/_bulk_tls "/proc/$(show MainPID)/maps"
+    test "$(grep -o '/.*/libssl\.so.*' "/proc/$(show MainPID)/maps" | sort -u | wc -l)" = 1
+    /usr/lib/p2pfs/bin/python3 -c 'import ssl; assert ssl.create_default_context().get_ca_certs()'
+    /usr/lib/p2pfs/bin/python3 -c 'import zoneinfo; assert "/usr/share/zoneinfo" in zoneinfo.TZPATH'
 
     echo '- who is in the group can use it; others hear how'
     useradd --groups p2pfs alice
@@ -122,6 +130,7 @@ second_boot() {
     echo '- removed and purged, it leaves the data, and says where'
     apt-get remove -qq p2pfs > /dev/null
     is inactive
+    fails test -e /usr/lib/p2pfs
     apt-get purge -qq p2pfs | grep 'rm -r /var/lib/p2pfs /etc/p2pfs'
     apt-get install -qq /p2pfs.deb > /dev/null
     systemctl start p2pfs-node

@@ -22,7 +22,7 @@ POWER = f'{PYTHON} devtools.power --seed="$SEED"'
 ACCIDENTS = f'{PYTHON} devtools.sim --accidents --first="$SEED"'
 DAMAGE = f"DAMAGE_CASES=all {PYTEST} --numprocesses=4 tests/cluster/trouble/damage"
 SLOW = f"{PYTEST} -m 'slow and not released'"
-BOOTING = ("debhelper", "debootstrap", "gcc", "iproute2", "libssl-dev", "python3-dev", "systemd-container")
+BOOTING = ("debhelper", "debootstrap", "gcc", "iproute2", "libssl-dev", "patchelf", "systemd-container")
 
 
 class Step(NamedTuple):
@@ -62,7 +62,8 @@ STEPS = (
         f'{PYTHON} devtools.sim --first="$SEED" --minutes=4',
     ]),
     Step("image", Needs(
-        ["buildah", "containernetworking-plugins", "debootstrap", "iproute2", "iptables", "openssl", "podman", "runc"],
+        ["binutils", "buildah", "containernetworking-plugins", "debootstrap", "iproute2", "iptables", "openssl",
+         "patchelf", "podman", "runc"],
         ["docker-compose", "etcd", "helm", "kube-apiserver", "kube-controller-manager"], root=True,
     ), [
         f'make image && {PYTHON} devtools.image_test "$(ls -t dist/p2pfs_*.oci.tar | head -n 1)"',
