@@ -83,8 +83,8 @@ bench-scale: bytecode  ## what it costs as blocks, pins and members grow (docs/i
 
 # ARGS: make fuzz ARGS='--minutes=5 cid car'; atheris, which guides it, has no wheel for some Pythons: then it is blind
 fuzz: $(READY)  ## an hour of inputs that nobody thought of, for every parser of foreign bytes (docs/internals/TESTING.md)
-	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check --editable '.[fuzz]' \
-		|| echo 'atheris cannot be installed here'
+	@$(BIN)/python -c 'import atheris' 2>/dev/null || $(BIN)/pip install --quiet --disable-pip-version-check \
+		--only-binary=atheris --editable '.[fuzz]' || echo 'atheris cannot be installed here'
 	$(BIN)/python -m devtools.fuzz $(ARGS)
 
 # Without the compiler and the headers, the package would silently lack the extensions.

@@ -55,9 +55,8 @@ STEPS = (
     Step("package", Needs(BOOTING, root=True), [f"make deb && devtools/systemd.sh {DEB}"], takes_turns=True),
     Step("minio", Needs(programs=["minio"]), [f"{PYTHON} devtools.differential"]),
     Step("lowest", CI, LOWEST, sample=[f'{it} --sample="$SEED/2"' for it in LOWEST], takes_turns=True),
-    Step("fuzz", Needs(extras=["fuzz"]), [f"{PYTHON} devtools.fuzz --minutes=10"], sample=[
-        f"{PYTHON} devtools.fuzz --minutes=3",
-    ]),
+    # Through make, which does without atheris where that has no wheel.
+    Step("fuzz", Needs(), ["make fuzz ARGS=--minutes=10"], sample=["make fuzz ARGS=--minutes=3"]),
     Step("sim", Needs(), [f'{PYTHON} devtools.sim --first="$SEED" {it}' for it in ("--minutes=30", "--prove")], sample=[
         f'{PYTHON} devtools.sim --first="$SEED" --minutes=4',
     ]),
