@@ -57,9 +57,8 @@ def environment(package: str, program: str) -> str:
     """Return the path of a program from a PyPI package. Raises `NotInstalled`."""
     path = ENVIRONMENTS / package / "bin" / program
     if not path.exists():
-        raise NotInstalled(
-            f"python3 -m venv {ENVIRONMENTS.name}/{package} && {ENVIRONMENTS.name}/{package}/bin/pip install {package}"
-        )
+        folder = f"{ENVIRONMENTS.name}/{package}"
+        raise NotInstalled(f".venv/bin/python -m venv {folder} && {folder}/bin/pip install {package}")
     return str(path)
 
 

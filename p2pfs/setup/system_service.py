@@ -186,7 +186,7 @@ def target_files(bin_dir: Path, per_user: bool) -> dict[Path, bytes | Path]:
         share, units, commands = home / ".local/share", home / ".config/systemd/user", home / ".local/bin"
     if not per_user and f"{bin_dir}/".startswith(HIDDEN_DIRS):
         raise errors.Refused(
-            f"the service would not see {bin_dir}: install p2pfs elsewhere (python3 -m venv /opt/p2pfs && "
+            f"the service would not see {bin_dir}: install p2pfs elsewhere (python3.15 -m venv /opt/p2pfs && "
             "/opt/p2pfs/bin/pip install ...), or only for you with --user"
         )
     targets: dict[Path, bytes | Path] = {
@@ -205,8 +205,9 @@ def check_python_visible() -> None:
     """Raise Refused if this Python is hidden from the service, as those of pyenv and uv in a home directory are."""
     if f"{sys.base_prefix}/".startswith(HIDDEN_DIRS):
         raise errors.Refused(
-            f"the service would not see {sys.base_prefix}, where this Python is: recreate the environment with the "
-            "system's (/usr/bin/python3 -m venv --clear /opt/p2pfs && /opt/p2pfs/bin/pip install ...)"
+            f"the service would not see {sys.base_prefix}, where this Python is: install a Python outside the home "
+            "directories, and recreate the environment with it (python3.15 -m venv --clear /opt/p2pfs && "
+            "/opt/p2pfs/bin/pip install ...)"
         )
 
 
