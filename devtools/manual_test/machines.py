@@ -15,12 +15,14 @@ from devtools.harness.network import Network
 from devtools.harness.processes import process_tree
 
 IMAGE = ROOT / ".debian-manual"
-DEBIAN = ("systemd-sysv,dbus,libpam-systemd,dbus-user-session,iproute2,python3-venv,python3-dev,gcc,curl,jq,sqlite3,"
-          "libssl-dev,b3sum,openssl,openssh-server,rclone,fuse3,prometheus,restic,haproxy")
+DEBIAN = ("systemd-sysv,dbus,libpam-systemd,dbus-user-session,iproute2,python3-venv,ca-certificates,gcc,curl,jq,"
+          "sqlite3,libc6-dev,libssl-dev,b3sum,openssl,openssh-server,rclone,fuse3,prometheus,restic,haproxy")
+PYTHON = "/opt/python"
+"""A copy of this Python on the machines, for the wheel. The tools and the manual's scripts run with Debian's."""
 TOOLS = ("awscli", "botocore", "ipfsspec")
 """Installed with pip in their own environment, because Debian's aws is too old to read its endpoint from a variable."""
 PROFILE = """
-export PATH=/usr/local/bin:/opt/tools/bin:/usr/bin:/usr/sbin LANG=C.UTF-8 XDG_RUNTIME_DIR=/run/user/$UID
+export PATH=/usr/local/bin:/opt/tools/bin:/usr/bin:/usr/sbin:/opt/python/bin LANG=C.UTF-8 XDG_RUNTIME_DIR=/run/user/$UID
 export PIP_NO_INDEX=1 PIP_FIND_LINKS=/wheels AWS_EC2_METADATA_DISABLED=true
 export AWS_ENDPOINT_URL=http://127.0.0.1:1  # where a page forgets it, aws fails and does not look for Amazon
 curl() { command curl --fail --silent --show-error "$@"; }
@@ -41,15 +43,17 @@ class ManualNetwork(Network):
 
 def make_image() -> None:
     """Build the machines' base image, unless it is current. It contains everything that they would download."""
-    stamp, requirements = IMAGE / "made", "\n".join([DEBIAN, *TOOLS, *read_requirements()])
+    stamp, requirements = IMAGE / "made", "\n".join([DEBIAN, sys.version, *TOOLS, *read_requirements()])
     if stamp.exists() and stamp.read_text() == requirements:
         return
     for command in (
         ["rm", "-rf", IMAGE],
         ["debootstrap", "--variant=minbase", f"--include={DEBIAN}",
          platform.freedesktop_os_release()["VERSION_CODENAME"], IMAGE],
-        [sys.executable, "-m", "pip", "--python=/usr/bin/python3", "download", f"--dest={IMAGE}/wheels", ROOT,
-         "setuptools", "wheel", "tink", *TOOLS],
+        [sys.executable, "-m", "devtools.copy_python", f"{IMAGE}{PYTHON}", PYTHON],
+        [sys.executable, "-m", "pip", "wheel", f"--wheel-dir={IMAGE}/wheels", f"{ROOT}[s3]", "setuptools"],
+        [sys.executable, "-m", "pip", "--python=/usr/bin/python3", "download", f"--dest={IMAGE}/wheels", "tink",
+         *TOOLS],
         ["chroot", IMAGE, "/usr/bin/python3", "-m", "venv", "/opt/tools"],
         ["chroot", IMAGE, "/opt/tools/bin/pip", "install", "--no-index", "--find-links=/wheels", *TOOLS],
         ["chroot", IMAGE, "systemctl", "disable", "prometheus"],

@@ -15,7 +15,8 @@ def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
     """Install a three-node cluster, with the wheel and with the Debian package. A fourth machine stands by."""
     for machine in (a, b):
         machine.root(page("apt install gcc"))
-        machine.root("pip wheel --no-deps .\n" + page("python3 -m venv /opt"))
+        machine.root("python3.15 -m venv /tmp/build; /tmp/build/bin/pip wheel --no-deps .")
+        machine.root(page("python3.15 -m venv /opt"))
         machine.root("ln -s /opt/p2pfs/share/doc/p2pfs /usr/share/doc/")  # the pages name the package's folder
     for machine in (c, d):
         machine.root(page("apt install ./"))
