@@ -68,7 +68,7 @@ def data_disk(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     a.until("grep /mnt/b/p2pfs /run/received", ALERT_S)
     _restore_backup(page, b)
     a.root(NO_MKFS + NO_SUDO + page("umount --lazy --quiet /mnt/b"))
-    a.until("p2pfs-cli status && find /mnt/b/p2pfs/blocks -type f | grep .")
+    a.until("p2pfs-cli status && find /mnt/b/p2pfs/packs -name '*.pack' | grep .")
 
 
 def system_disk(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:

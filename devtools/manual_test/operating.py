@@ -151,7 +151,7 @@ def disks(page: Pages, a: Machine, *_: Machine) -> None:
     a.root("mkdir -p /mnt/a; ! p2pfs-cli disk add /mnt/a 2> said; grep 'no disk is mounted' said")
     _add(page, a, "abc")
     _expect(page, a, "abc")
-    a.until("find /mnt/b/p2pfs/blocks -type f | grep .")
+    a.until("find /mnt/b/p2pfs/packs -name '*.pack' | grep .")
     a.root(f"head -c 30M /dev/urandom > new; p2pfs-cli store new; test -z \"$(find {DATA_DIR}/blocks -type f)\"")
     a.root(page("p2pfs-cli disk accept DISK", DISK="/mnt/a/p2pfs") + " | grep accepted")
     a.root("p2pfs-cli disk drain /mnt/c/p2pfs; " + page("p2pfs-cli disk drain --cancel", DISK="/mnt/c/p2pfs"))
@@ -170,7 +170,7 @@ def disks(page: Pages, a: Machine, *_: Machine) -> None:
     _add(page, a, "b")
     _expect(page, a, "ab")
     a.root(page("p2pfs-cli disk recover").replace("old1", "a").replace("old2", "b").strip() + " | grep 'recovered 0'")
-    a.until("find /mnt/b/p2pfs/blocks -type f | grep .")
+    a.until("find /mnt/b/p2pfs/packs -name '*.pack' | grep .")
     a.root(f"{CHECK_MOVIE}; p2pfs-cli cat new | cmp - new")
 
 
