@@ -22,7 +22,7 @@ POWER = f'{PYTHON} devtools.power --seed="$SEED"'
 ACCIDENTS = f'{PYTHON} devtools.sim --accidents --first="$SEED"'
 DAMAGE = f"DAMAGE_CASES=all {PYTEST} --numprocesses=4 tests/cluster/trouble/damage"
 SLOW = f"{PYTEST} -m 'slow and not released'"
-BOOTING = ("debhelper", "debootstrap", "gcc", "iproute2", "libssl-dev", "python3-dev", "systemd-container")
+BOOTING = ("debhelper", "debootstrap", "gcc", "iproute2", "libssl-dev", "patchelf", "systemd-container")
 
 
 class Step(NamedTuple):
@@ -55,14 +55,14 @@ STEPS = (
     Step("package", Needs(BOOTING, root=True), [f"make deb && devtools/systemd.sh {DEB}"], takes_turns=True),
     Step("minio", Needs(programs=["minio"]), [f"{PYTHON} devtools.differential"]),
     Step("lowest", CI, LOWEST, sample=[f'{it} --sample="$SEED/2"' for it in LOWEST], takes_turns=True),
-    Step("fuzz", Needs(extras=["fuzz"]), [f"{PYTHON} devtools.fuzz --minutes=10"], sample=[
-        f"{PYTHON} devtools.fuzz --minutes=3",
-    ]),
+    # Through make, which does without atheris where that has no wheel.
+    Step("fuzz", Needs(), ["make fuzz ARGS=--minutes=10"], sample=["make fuzz ARGS=--minutes=3"]),
     Step("sim", Needs(), [f'{PYTHON} devtools.sim --first="$SEED" {it}' for it in ("--minutes=30", "--prove")], sample=[
         f'{PYTHON} devtools.sim --first="$SEED" --minutes=4',
     ]),
     Step("image", Needs(
-        ["buildah", "containernetworking-plugins", "debootstrap", "iproute2", "iptables", "openssl", "podman", "runc"],
+        ["binutils", "buildah", "containernetworking-plugins", "debootstrap", "iproute2", "iptables", "openssl",
+         "patchelf", "podman", "runc"],
         ["docker-compose", "etcd", "helm", "kube-apiserver", "kube-controller-manager"], root=True,
     ), [
         f'make image && {PYTHON} devtools.image_test "$(ls -t dist/p2pfs_*.oci.tar | head -n 1)"',

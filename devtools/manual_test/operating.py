@@ -15,7 +15,8 @@ def install(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
     """Install a three-node cluster, with the wheel and with the Debian package. A fourth machine stands by."""
     for machine in (a, b):
         machine.root(page("apt install gcc"))
-        machine.root("pip wheel --no-deps .\n" + page("python3 -m venv /opt"))
+        machine.root("python3.15 -m venv /tmp/build; /tmp/build/bin/pip wheel --no-deps .")
+        machine.root(page("python3.15 -m venv /opt"))
         machine.root("ln -s /opt/p2pfs/share/doc/p2pfs /usr/share/doc/")  # the pages name the package's folder
     for machine in (c, d):
         machine.root(page("apt install ./"))
@@ -150,7 +151,7 @@ def disks(page: Pages, a: Machine, *_: Machine) -> None:
     a.root("mkdir -p /mnt/a; ! p2pfs-cli disk add /mnt/a 2> said; grep 'no disk is mounted' said")
     _add(page, a, "abc")
     _expect(page, a, "abc")
-    a.until("find /mnt/b/p2pfs/blocks -type f | grep .")
+    a.until("find /mnt/b/p2pfs/packs -name '*.pack' | grep .")
     a.root(f"head -c 30M /dev/urandom > new; p2pfs-cli store new; test -z \"$(find {DATA_DIR}/blocks -type f)\"")
     a.root(page("p2pfs-cli disk accept DISK", DISK="/mnt/a/p2pfs") + " | grep accepted")
     a.root("p2pfs-cli disk drain /mnt/c/p2pfs; " + page("p2pfs-cli disk drain --cancel", DISK="/mnt/c/p2pfs"))
@@ -169,7 +170,7 @@ def disks(page: Pages, a: Machine, *_: Machine) -> None:
     _add(page, a, "b")
     _expect(page, a, "ab")
     a.root(page("p2pfs-cli disk recover").replace("old1", "a").replace("old2", "b").strip() + " | grep 'recovered 0'")
-    a.until("find /mnt/b/p2pfs/blocks -type f | grep .")
+    a.until("find /mnt/b/p2pfs/packs -name '*.pack' | grep .")
     a.root(f"{CHECK_MOVIE}; p2pfs-cli cat new | cmp - new")
 
 
