@@ -227,7 +227,10 @@ def packaged_files() -> dict[str, Path]:
         if "share" in path.parts and path.parts[0] != "p2pfs" and "__pycache__" not in path.parts
     }
     if SERVICE not in packaged:
-        raise errors.Refused("the service files are missing from this installation of p2pfs: install it with pip")
+        raise errors.Refused(
+            "the service files are missing from this installation of p2pfs: install it with pip. "
+            "The Debian package has installed its service already"
+        )
     return packaged
 
 

@@ -76,5 +76,5 @@ def test_a_python_that_was_built_for_an_old_c_library(tmp_path: Path, monkeypatc
         limit_unsent(sock)
         assert sock.getsockopt(socket.IPPROTO_TCP, 25) == MAX_UNSENT_BYTES
     sources = [it for name in ("p2pfs", "devtools") for it in (Path(__file__).parents[3] / name).rglob("*.py")]
-    pattern = re.compile(r"(os|signal)\.(memfd_create|copy_file_range|pidfd_\w+)\(|socket\.TCP_NOTSENT_LOWAT")
+    pattern = re.compile(r"(os|signal)\.(memfd_create|copy_file_range|pidfd_\w+)\(|socket\.TCP_NOTSENT_LOWAT(?! =)")
     assert {it.name for it in sources if pattern.search(it.read_text())} == {"linux.py"}
