@@ -9,7 +9,7 @@ from wsgiref.types import WSGIEnvironment
 
 from p2pfs import errors, green
 
-LISTINGS = 8
+LISTINGS = 4
 """A page of 1,000 rows takes 2 MiB, and five times that with the longest keys and metadata."""
 DOCUMENTS = 16
 LARGE_DOCUMENTS = 2
