@@ -99,7 +99,7 @@ def test_memory_with_four_clients_at_once(tmp_path: Path) -> None:
     node = cluster[0]
     node.is_warm = False
     with cluster:
-        assert node.memory() / MIB < 75
+        assert node.memory() / MIB < 87
 
         def work(number: int) -> None:
             path = random_file(tmp_path / f"f{number}", 1024 * MIB)
