@@ -146,12 +146,14 @@ class Group:
         self.last_error = ""
         self._group = gevent.pool.Group()
         self._on_failure = on_failure
+        self._spawn_count = 0
 
     def spawn(self, name: str, fn: Callable[..., Any], *args: Any) -> Greenlet:
         """Run `fn(*args)` in a greenlet. An exception is logged, counted and passed to the group's `on_failure`."""
         greenlet = gevent.Greenlet(self._run, name, fn, args)
         greenlet.name = f"{self.name}/{name}"
         self._group.start(greenlet)
+        self._spawn_count += 1
         return greenlet
 
     def _run(self, name: str, fn: Callable[..., Any], args: tuple[Any, ...]) -> Any:
@@ -199,8 +201,11 @@ class Group:
     def close(self) -> None:
         """Kill all greenlets and wait until they, and their native jobs, have finished."""
         # Let newly spawned greenlets start first. One that is killed before its first line never runs its `finally`,
-        # and would leak what it was given, such as a buffer.
-        sleep(0)
+        # and would leak what it was given, such as a buffer. Meanwhile the others may spawn more.
+        started = None
+        while started != self._spawn_count:
+            started = self._spawn_count
+            sleep(0)
         self._group.kill()
 
 

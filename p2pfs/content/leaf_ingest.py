@@ -130,11 +130,13 @@ class FileIngest:
         return before.done, self._last
 
     def _keep_inline(self, view: memoryview, length: int, source: tuple[int, int] | None) -> None:
-        with view[:length] as data:
-            if source is not None:
-                self._read(source, data)
-            self._inline = bytes(data)
-        self.ingest.buffers.release(view)
+        try:
+            with view[:length] as data:
+                if source is not None:
+                    self._read(source, data)
+                self._inline = bytes(data)
+        finally:
+            self.ingest.buffers.release(view)
         self.size = length
         if self._read_error is None:
             self._count(length)

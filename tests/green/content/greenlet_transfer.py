@@ -24,6 +24,7 @@ from p2pfs.disks.buffers import BufferPool
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.import_profile import Profile
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.formats.ipld.unixfs import encode_attributes
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.transfers import file_download
 from p2pfs.transfers.file_download import FileDownload, fetch_into
@@ -154,6 +155,32 @@ def test_fastcdc_cid_is_same_for_descriptor_and_stream(
     work.join()
     assert world.buffers.in_use == world.paced.in_use == 0
     work.close()
+
+
+def test_closing_an_ingest_just_as_a_file_gets_a_buffer_loses_none(world: ScriptedCluster, tmp_path: Path) -> None:
+    (path := tmp_path / "file").write_bytes(random.randbytes(10_000))
+    for turns in range(4):
+        work, taken = ingest(world), world.buffers.acquire_many(world.buffers.limit)
+        with path.open("rb") as opened:
+            work.spawn("file", add_descriptor, FileIngest(work, False), opened.fileno(), b"file")
+            while not world.buffers.is_contended():
+                green.sleep(0.001)
+            for view in taken:
+                world.buffers.release(view)
+            for _ in range(turns):
+                green.sleep(0)
+            work.close()
+        assert world.buffers.in_use == 0
+
+
+def test_closing_an_ingest_while_a_tiny_file_is_read_loses_no_buffer(world: ScriptedCluster, tmp_path: Path) -> None:
+    (path := tmp_path / "file").write_bytes(b"tiny")
+    work = ingest(world)
+    file = FileIngest(work, False, attributes=encode_attributes(0o644, (0, 0)))
+    with path.open("rb") as opened:
+        work.spawn("file", file.add, work.buffer(), 4, (opened.fileno(), 0))
+        work.close()
+    assert world.buffers.in_use == 0
 
 
 def test_holes_are_neither_read_nor_fetched_and_stay_holes(
