@@ -250,6 +250,7 @@ class StripeRepair(Worker):
             own = [it.stripe for it in window if topology.coordinator(it.stripe.shard) == me]
             # A lookup on the disks would cost the seeks that this saves. Repair only adds, so the indexes will do.
             jobs = [it for it in self._plan(own, "index") if it.plan.transfers and it.stripe not in self._running]
+            jobs = [it for it in jobs if it.plan.survival.disks <= urgency]  # the others would delay these
             self._width = max([self._width, *(len(it.stripe.blocks) for it in jobs)])
             for batch in itertools.batched(jobs, max(1, self._workers // 2)):
                 if self._failures > failures or any(self._queues[:urgency]):

@@ -14,6 +14,7 @@ from p2pfs.disks.packs import page_ranges
 from p2pfs.disks.packs.pack_folder import PackFolder
 from p2pfs.disks.set import pack_walk
 from p2pfs.metadata_copy.disk_copy import MetadataCopy
+from p2pfs.repair.stripes.stripe_repair import StripeRepair
 from tests.sim.nodes.clusters import LEAF_BYTES, collect, leaves, read, start, store, store_files
 
 pytestmark = pytest.mark.trouble
@@ -133,6 +134,27 @@ def test_a_lost_disk_is_rebuilt_in_the_order_of_the_packs(folder):
     replace_first_disk(cluster, a)
     assert len(order) == 200 and jumps(order) <= 10
     assert len(runs) + len(singles) < 200, "each of the 600 blocks that are read would otherwise take two"
+    assert read(a, "file") == content
+
+
+def test_a_rebuild_in_order_passes_over_stripes_with_more_spare_blocks(folder):
+    def begin(repair, jobs):
+        if repair._queues[0]:
+            spare_blocks.extend(it.plan.survival.disks for it in jobs)
+        return real(repair, jobs)
+
+    (a,) = cluster = start(folder, [6], cluster__parity="2+2", cluster__replicas="3")
+    store(a, content := leaves(2 * 200))
+    cluster.settle()
+    a.stop()
+    for _, drive in (lost := list(a.bays.items())[:2]):
+        cluster.remove_drive(a, drive)
+    spare_blocks, real, StripeRepair._start = [], StripeRepair._start, begin
+    a.start()
+    for bay, _ in lost:
+        until(lambda bay=bay: a.ask("forget_disk", str(bay)), "it is forgotten")
+    cluster.settle()
+    assert set(spare_blocks) == {0}
     assert read(a, "file") == content
 
 
