@@ -91,9 +91,11 @@ def _move(sock: _socket.socket, step: Callable[[memoryview], int], view: memoryv
             done += count
             if time.monotonic() > deadline:
                 sock.settimeout(0.0)
-    except (TimeoutError, BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
+    except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
         return done
     except OSError as error:
+        if isinstance(error, TimeoutError) and error.errno is None:  # with ETIMEDOUT, the kernel gave up on the peer
+            return done
         tls_sockets.clear_errors()
         raise ConnectionError(error.strerror) from None
     finally:

@@ -8,6 +8,7 @@ import importlib.util
 import random
 import socket
 import ssl
+import struct
 import sys
 from collections.abc import Callable, Iterator
 
@@ -244,6 +245,28 @@ def test_a_broken_pipe_breaks_no_other_connection_of_a_thread(connect, threads):
         with pytest.raises(ConnectionError):
             threads.pool.run(threads.transport(broken.sock).send, [BODY], LONG_S)
         assert threads.pool.run(threads.transport(other.sock).receive, memoryview(bytearray(1)), 0.0) == 0
+
+
+def test_a_peer_that_the_kernel_gives_up_on_breaks_no_other_connection(connect, threads):
+    with connect() as vanished, connect() as other:
+        vanished.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 100)
+        with pytest.raises(ConnectionError, match="timed out"):  # on the hub, as for a short body
+            threads.transport(vanished.sock).send([BODY] * 100, LONG_S)
+        with pytest.raises(ssl.SSLWantReadError):
+            other.sock.recv(1)
+
+
+@pytest.mark.parametrize("read", [Stream.read_into, Stream.read_arrived])
+def test_a_reset_within_a_body_breaks_no_other_connection(connect, read):
+    with connect() as broken, connect() as other:
+        broken.wire.sendall(broken.records(b"start")[0])
+        broken.wire.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        broken.wire.close()
+        green.sleep(0.01)
+        with pytest.raises(errors.Unreachable):
+            read(Stream(broken.sock, "peer"), memoryview(bytearray(100)))
+        with pytest.raises(ssl.SSLWantReadError):
+            other.sock.recv(1)
 
 
 @pytest.mark.parametrize("ending", ["between records", "within a record", "close_notify"])
