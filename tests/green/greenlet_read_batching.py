@@ -13,6 +13,7 @@ import pytest
 
 from devtools.harness.certificates import self_signed
 from p2pfs import errors, green
+from p2pfs.buckets.gateway_verbs import SENDLEAVES
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.gateway.buckets.read_batching import ObjectReads
@@ -20,6 +21,7 @@ from p2pfs.gateway.http import streaming
 from p2pfs.gateway.http.server import tls_context
 from p2pfs.gateway.http.streaming import NodeRange, NotSent, RangeBody
 from p2pfs.net.socket_sink import SocketSink
+from p2pfs.protocol import wire
 
 REF = str(CID(RAW, multihash(SHA2_256, b"leaf")))
 SIZE = 100_000
@@ -130,6 +132,26 @@ def test_tls_clients_share_a_request_unless_their_leaf_is_left_out_or_does_not_f
     downloads.theirs[2].setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2 * SIZE)
     assert downloads.outcomes() == [True] * 6
     assert (downloads.batches, sorted(downloads.streamed)) == ([5], [1, 2])
+
+
+def test_long_heads_do_not_fail_the_batch_of_other_clients() -> None:
+    def send_leaves(ranges: list[Any]) -> list[int]:
+        if len(wire.encode_body([leaf for leaf, _ in ranges])) > SENDLEAVES.max_body:
+            raise errors.TooBig("the request is too long")
+        return [len(leaf[-1]) + SIZE for leaf, _ in ranges]
+
+    def serve(head: bytes) -> None:
+        body = RangeBody(lambda *it: reads.content(REF, SIZE, *it), 0, SIZE)
+        body.head = head
+        assert body.send_to(client) == SIZE
+
+    alone = NodeRange(None, lambda _, head: len(head) + SIZE)
+    node: Any = SimpleNamespace(downloads=SimpleNamespace(send_leaves=send_leaves, node_range=lambda *_: alone))
+    reads = ObjectReads(node)
+    with socket.socket() as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SIZE)
+        heads = [b"head", *[b"\xe9" * 60_000] * 4]  # CORS repeats headers of the request
+        green.run_all("serve", [bool, *(lambda it=it: serve(it) for it in heads)])
 
 
 def test_a_tls_client_that_is_gone_fails_alone(downloads: TlsDownloads) -> None:

@@ -25,6 +25,8 @@ MAX_READ_BATCH = 24
 LEAF_BATCHES_IN_FLIGHT = 3
 LEAF_BATCH_THRESHOLD = 12
 """Like READ_BATCH_THRESHOLD. A batch of leaves costs a request to each member."""
+MAX_HEAD_BYTES = wire.MAX_MESSAGE // MAX_LEAVES // 8
+"""The heads of a batch must fit into one request, where a byte may take six. A client can lengthen its own."""
 TIMEOUT_S = 60.0
 
 Leaf = tuple[LeafRequest, socket.socket]
@@ -65,6 +67,8 @@ class ObjectReads:
             return self._node.read(cid, offset, length)
 
         def send_in_batch(client: socket.socket, head: bytes) -> int:
+            if len(head) > MAX_HEAD_BYTES:
+                return 0
             # A batch waits for no client, so the leaf would be read again for what does not fit in the socket's buffer.
             leaf = (ref, size, offset, length, head.decode("latin-1")), client
             if not isinstance(client, ssl.SSLSocket):
