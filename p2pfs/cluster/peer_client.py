@@ -266,6 +266,10 @@ class PeerClient:
         """Return the disks of the peer that have each of up to `block_verbs.MAX_LOCATED` blocks."""
         return block_verbs.parse_locations(self._ask_about(LOCATE, mode, cids), len(cids))
 
+    def blocks_behind(self, cid: CID) -> list[CID]:
+        """See BEHIND. Its failure is no reason to avoid the peer."""
+        return self._call_with_retry("bulk", lambda it: it.call(block_verbs.BEHIND, Cids([cid]), BULK_TIMEOUT_S))
+
     def cuts_of(self, leaf: CID) -> list[Stripe]:
         """Return the stripes of a leaf that the peer knows to be cut."""
         data = self._ask_about(LOCATE, "cuts", [leaf])

@@ -12,12 +12,12 @@ from p2pfs.disks.blocks.store_interface import PutResult
 from p2pfs.disks.buffers import BufferPool
 from p2pfs.disks.local_store import LocalStore
 from p2pfs.disks.set.stripe_disks import StripeBlock
-from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.redundancy import is_map_cid
 from p2pfs.formats.stripes.stripe_map import MAX_STRIPES, MapBlock, cuts_in, encode
 from p2pfs.net.handler_session import REPLIED, Replied, Session, handles
 from p2pfs.protocol import block_verbs
-from p2pfs.protocol.block_verbs import BlocksFollow, Listed, Listing, PutOutcomes, Question, Tokens, Wanted
+from p2pfs.protocol.block_verbs import BlocksFollow, Cids, Listed, Listing, PutOutcomes, Question, Tokens, Wanted
 from p2pfs.protocol.verbs import MAX_BLOCK, MAX_RUN, MAX_SMALL
 
 QUICK_MAP_BYTES = 4096
@@ -178,6 +178,16 @@ class BlockServer:
         if question.mode == "cuts":
             return encode(MapBlock([it for row in here.stripes_of(blocks) for it in row if it.cut][:MAX_STRIPES])).data
         return block_verbs.format_locations(here.locate(blocks, question.mode))
+
+    @handles(block_verbs.BEHIND)
+    def _behind(self, session: Session, cids: Cids) -> Cids:
+        if len(cids) != 1:
+            raise errors.ProtocolError(f"{len(cids)} CIDs, expected one")
+        block, size = cids[0].multihash, block_verbs.MAX_HAVE_CIDS
+        blocks = self._local.run(self._stripes.here.on_disks.pack_with, [block], is_small=True)
+        following = blocks.index(block) + 1 if block in blocks else len(blocks)
+        window = blocks[following - following % size :][:size] if following < len(blocks) else []
+        return Cids(CID(RAW, it) for it in window)
 
 
 def _check_run(run: Listing) -> None:

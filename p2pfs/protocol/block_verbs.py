@@ -202,6 +202,8 @@ HAVE = Verb("HAVE", Question, bytes, MEMBER, MAX_MESSAGE, weight=1 / 3)
 """Return a digit for each block: whether it is here or, in the mode `count`, on how many disks."""
 LOCATE = Verb("LOCATE", Question, bytes, MEMBER, MAX_MESSAGE, weight=1 / 3)
 """Return the locations of each block or, in the mode `cuts`, a block of a stripe map with those that are cut leaves."""
+BEHIND = Verb("BEHIND", Cids, Cids, MEMBER, MAX_LISTING_BYTES)
+"""Return, of the small blocks of a pack in their order, the aligned window that has the successor of this one block."""
 
 
 def format_locations(locations: Iterable[Sequence[str]]) -> bytes:

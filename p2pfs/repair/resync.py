@@ -41,13 +41,14 @@ class Resync(Worker):
         target_replicas: Callable[[LiveBlock], int], is_staying: Callable[[str], bool] = lambda id: True,
         on_healed: Callable[[Multihash, bool], None] = lambda block, is_replaced: None,
         on_run_dry: Callable[[], None] = lambda: None, on_reserve: Callable[[], set[str] | None] = lambda: None,
+        arrange: Callable[[ResyncQueue], None] = lambda queue: None,
     ) -> None:
         """`target_replicas` returns a block's target replica count, given the current members.
 
         `is_staying` returns whether a member id is not draining. Replicas on draining members do not count.
         `on_healed` learns whether a corrupt replica could be replaced, and must not block.
         `on_run_dry` is called when `take_refill` would return True. `on_reserve` returns the members that keep their
-        remaining space for clients, or None if repair may use all space.
+        remaining space for clients, or None if repair may use all space. `arrange` may reorder the queue.
         """
         super().__init__("repair")
         self.queue = ResyncQueue()
@@ -61,7 +62,7 @@ class Resync(Worker):
         self._target_replicas = target_replicas
         self._is_staying = is_staying
         self._on_healed, self._on_run_dry = on_healed, on_run_dry
-        self._on_reserve = on_reserve
+        self._on_reserve, self._arrange = on_reserve, arrange
         self._fetched_at_refill = 0
         self._extra = ExtraWorkers(self._group, self._fetch_next, lambda: pace.workers)
         self._retries: dict[Multihash, tuple[float, float]] = {}
@@ -112,6 +113,7 @@ class Resync(Worker):
         return 0.0 if self._fetch_next() else green.Idle()
 
     def _fetch_next(self) -> bool:
+        self._arrange(self.queue)
         if not (batch := self._take()):
             return False
         self._fetch_all(batch)

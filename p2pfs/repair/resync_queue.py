@@ -129,13 +129,38 @@ class ResyncQueue:
         self._tracked -= 1
         return True
 
+    @property
+    def first(self) -> LiveBlock | None:
+        """The block that `take` would return."""
+        return next((self._shards[shard_of(it)][it] for it in self._queue), None)
+
+    def is_waiting(self, block: Multihash) -> bool:
+        """Return whether a block is queued, and not taken yet."""
+        return block in self._queue
+
+    def promote(self, live_blocks: Iterable[LiveBlock]) -> list[Multihash]:
+        """Queue missing blocks before all others, beyond the limit of slots, and return those that now wait."""
+        promoted = []
+        for live in live_blocks:
+            tracked, untracked = self._shards[shard := shard_of(live.block)], self._untracked[shard]
+            if live.block not in tracked and live.block not in self._in_flight:
+                if untracked.blocks > self._displaced_by_shard[shard].blocks and untracked.bytes >= live.size:
+                    self._untracked[shard] = untracked.plus(-1, -live.size)
+                else:  # its shard has not been compared yet
+                    self.missing = self.missing.plus(1, live.size)
+                tracked[live.block], self._queue[live.block] = live, None
+                self._tracked += 1
+            promoted += [live.block] * (live.block in self._queue)
+        for block in reversed(promoted):
+            self._queue.move_to_end(block, last=False)
+        return promoted
+
     def take(self, max_bytes: float = math.inf) -> LiveBlock | None:
         """Return the next block to fetch, unless it is larger. The caller must pass it to `done` or `set_aside`."""
-        block = next(iter(self._queue), None)
-        if block is None or (live := self._shards[shard_of(block)][block]).size > max_bytes:
+        if (live := self.first) is None or live.size > max_bytes:
             return None
-        del self._queue[block]
-        self._in_flight.add(block)
+        del self._queue[live.block]
+        self._in_flight.add(live.block)
         return live
 
     def done(self, live: LiveBlock) -> None:

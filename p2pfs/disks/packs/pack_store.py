@@ -16,6 +16,7 @@ from p2pfs.disks.packs.appender import Appender, NewRecord
 from p2pfs.disks.packs.compaction import Compaction, worth_compacting
 from p2pfs.disks.packs.pack_check import Checked, PackCheck
 from p2pfs.disks.packs.pack_folder import PackFolder, shard_of_pack
+from p2pfs.disks.packs.pack_table import Entry
 from p2pfs.disks.packs.records import Check, Host, Records
 from p2pfs.disks.packs.run_reader import RunReader
 from p2pfs.formats.ipld.multihash import Multihash, matches
@@ -214,10 +215,14 @@ class PackStore:
             if modified_since_ns is not None:
                 self._check.doubt_modified(modified_since_ns)
 
+    def entries(self, pack: PackId) -> list[Entry]:
+        """Return the records that a pack may have, in order, or none if only reading it would tell."""
+        with disk_errors(self._failure):
+            return self._appender.entries(pack) or (table.live() if (table := self._folder.contents(pack)) else [])
+
     def listed_in_order(self, pack: PackId) -> list[Multihash] | None:
         """Return the blocks that a pack may have, if that is known and they are large enough to be read one by one."""
-        with disk_errors(self._failure):
-            entries = self._appender.entries(pack) or ((table := self._folder.contents(pack)) and table.live())
+        entries = self.entries(pack)
         if entries and sum(place.size for _, place in entries) > len(entries) * MAX_SMALL_BYTES:
             return [block for block, _ in entries]
         return None

@@ -16,6 +16,7 @@ from p2pfs import errors
 from p2pfs.disks.age_clock import stamp_ns
 from p2pfs.disks.blocks.store_interface import invalid_puts
 from p2pfs.disks.index.live_block import Proposal
+from p2pfs.disks.index.pack_locations import MAX_SMALL_BYTES
 from p2pfs.disks.set.disk_copies import (
     Copy,
     CopyWrite,
@@ -89,11 +90,15 @@ class StripeDisks:
                     found[block].append(disk.id)
         return [found[block] for block in blocks]
 
-    def pack_with(self, blocks: Sequence[Multihash]) -> list[Multihash]:
-        """Return in order the blocks of a pack that has one of these, preferably on a draining disk. May be empty."""
+    def pack_with(self, blocks: Sequence[Multihash], is_small: bool = False) -> list[Multihash]:
+        """Return in order the large or the small blocks of a pack that has one of these, if they are known.
+
+        A pack on a draining disk is preferred.
+        """
         for disk in sorted(self._disks.readable(), key=lambda it: it.is_writable):
             if (store := disk.store) and (place := next(filter(None, map(store.index.place, blocks)), None)):
-                return on_each([disk], lambda it: it.packs.listed_in_order(place.pack)).get(disk) or []
+                entries = on_each([disk], lambda it: it.packs.entries(place.pack)).get(disk, [])
+                return [block for block, it in entries if (it.size <= MAX_SMALL_BYTES) == is_small]
         return []
 
     def put_many(self, blocks: Sequence[StripeBlock], is_verified: bool) -> list[Placed | errors.P2pfsError]:

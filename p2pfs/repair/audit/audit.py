@@ -7,7 +7,7 @@ shards in which something has changed (`pending_changes.py`).
 import itertools
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from p2pfs import green
 from p2pfs.catalog.anti_entropy import AntiEntropy
@@ -39,6 +39,7 @@ from p2pfs.repair.audit.audit_schedule import (
     Verification,
     WalkHistory,
 )
+from p2pfs.repair.audit.block_decisions import AuditAction, decide
 from p2pfs.repair.audit.checkpoint import Checkpoint, Rebalancing
 from p2pfs.repair.audit.disk_diff import DiskDiff
 from p2pfs.repair.audit.loss_watch import LossWatch
@@ -51,6 +52,7 @@ from p2pfs.repair.mark.live_set import SAVE_S, LiveSet, SavedAudit
 from p2pfs.repair.remover import Remover
 from p2pfs.repair.repair_pace import Countdown, RepairPace
 from p2pfs.repair.resync import Resync
+from p2pfs.repair.resync_order import ResyncOrder
 from p2pfs.repair.resync_queue import Amount
 from p2pfs.repair.stripes.stripe_audit import StripeAudit
 from p2pfs.worker import Worker
@@ -92,6 +94,7 @@ class Audit(Worker):
             local, fetcher, replicator, buffers, self.pace,
             lambda live: cluster.cap_replicas(live.replicas), lambda id: not cluster.member(id).drains, self._on_healed,
             backlog.changes.notify, lambda: members_on_reserve(cluster),
+            ResyncOrder(cluster, self._missing_among).arrange,
         )
         data_dir = config().node.data_dir
         self.live_set = LiveSet(
@@ -379,6 +382,15 @@ class Audit(Worker):
         self._local.changes.notify()  # the pass has left work for others, perhaps after its last job
         self.resync.wake()
         return 0.0
+
+    def _missing_among(self, blocks: Sequence[Multihash]) -> list[LiveBlock]:
+        def look_up() -> list[LiveBlock]:
+            live, here = self.live_set.look_up(blocks), self._local.indexed(blocks)
+            absent = (live[it] for it in blocks if it in live and it not in here)
+            return [it for it in absent if AuditAction.FETCH in decide(placement(shard_of(it.block)), it, False)]
+
+        placement = self.diff.placement_lookup()
+        return self._local.run(look_up)
 
     def _run_pass(self, work: AuditWork) -> None:
         if self.has_compared:

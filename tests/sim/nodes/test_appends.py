@@ -14,6 +14,7 @@ from p2pfs.disks.packs import page_ranges
 from p2pfs.disks.packs.pack_folder import PackFolder
 from p2pfs.disks.set import pack_walk
 from p2pfs.metadata_copy.disk_copy import MetadataCopy
+from p2pfs.repair import resync_queue
 from p2pfs.repair.stripes.stripe_repair import StripeRepair
 from tests.sim.nodes.clusters import LEAF_BYTES, collect, leaves, read, start, store, store_files
 
@@ -205,3 +206,18 @@ def test_the_files_of_a_directory_do_not_wait_for_each_others_syncs(folder):
     a.ask("store", source)
     assert time.monotonic() - begin < 6
     assert all(read(a, f"photos/{it.name}") == it.read_bytes() for it in source.iterdir())
+
+
+@pytest.mark.parametrize("tracked", [100, 50_000])
+def test_a_new_member_fetches_small_blocks_in_the_order_of_the_packs(folder, tracked):
+    resync_queue.MAX_TRACKED_BLOCKS = tracked
+    (a,) = cluster = start(folder, [1], cluster__write_quorum="1")
+    store_files(a, folder, "notes", 1500)
+    cluster.settle()
+    (drive,), batches = a.bays.values(), counting(DiskStore, "read_packed")
+    b = cluster.add_machine(1)
+    until(lambda: next(iter(b.bays.values())).blocks.keys() >= drive.blocks.keys(), "it has all blocks")
+    offsets = [sorted(drive.copy_of(it).offset for it in blocks) for _, blocks in batches]
+    adjacent = sum(after - before < 3000 for it in offsets for before, after in itertools.pairwise(it))
+    assert adjacent > 1500 / 2, adjacent
+    cluster.settle()
