@@ -11,6 +11,8 @@ from p2pfs.formats.placement import SHARDS
 
 MAX_TRACKED_BLOCKS = 50_000
 """The most blocks to track individually, about 15 MB. Further blocks are only counted until these are done."""
+EXTRA_SLOTS = 8192
+"""For `promote`: one answer of a member that waits, and one that is being fetched."""
 
 
 class Amount(NamedTuple):
@@ -139,14 +141,18 @@ class ResyncQueue:
         return block in self._queue
 
     def promote(self, live_blocks: Iterable[LiveBlock]) -> list[Multihash]:
-        """Queue missing blocks before all others, beyond the limit of slots, and return those that now wait."""
+        """Queue missing blocks before all others, also in the extra slots, and return those that now wait."""
         promoted = []
         for live in live_blocks:
             tracked, untracked = self._shards[shard := shard_of(live.block)], self._untracked[shard]
             if live.block not in tracked and live.block not in self._in_flight:
-                if untracked.blocks > self._displaced_by_shard[shard].blocks and untracked.bytes >= live.size:
+                if self._tracked >= MAX_TRACKED_BLOCKS + EXTRA_SLOTS:
+                    continue
+                # It may not be among the counted ones, so the last of those stays until the shard is compared again.
+                displaced = self._displaced_by_shard[shard]
+                if untracked.blocks > displaced.blocks + 1 and untracked.bytes >= displaced.bytes + live.size:
                     self._untracked[shard] = untracked.plus(-1, -live.size)
-                else:  # its shard has not been compared yet
+                else:
                     self.missing = self.missing.plus(1, live.size)
                 tracked[live.block], self._queue[live.block] = live, None
                 self._tracked += 1

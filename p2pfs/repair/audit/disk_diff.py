@@ -288,6 +288,7 @@ class DiskDiff:
         self._uncompared -= empty
         for shard in emptied:
             self._set_result(shard, None)
+        for shard in empty & self._queue.incomplete_shards:  # a promoted block may be in a shard without a result
             self._queue.replace(shard, [])
         return shards - empty
 

@@ -158,8 +158,39 @@ def test_deferred_blocks_are_evicted_first_and_still_counted(monkeypatch: pytest
     assert (queue.missing, queue.displaced) == (Amount(4, 40), ZERO_AMOUNT)
 
 
+def test_promoted_blocks_come_first_and_count_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 4)
+    queue = ResyncQueue()
+    queue.add(blocks := [in_part(0, it) for it in range(7)])
+    queue.set_aside(queue.take() or live(0), "failed")
+    assert queue.take() == blocks[1]
+    assert queue.promote(blocks[it] for it in (5, 0, 1, 3)) == [blocks[5].block, blocks[3].block]
+    assert list(iter(queue.take, None)) == [blocks[5], blocks[3], blocks[2]]
+    assert queue.missing == Amount(7, 70)
+
+
+def test_promoting_a_block_that_has_just_arrived_hides_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 1)
+    queue = ResyncQueue()
+    queue.add([in_part(0, 0), in_part(0, 1)])
+    queue.done(queue.take() or live(0))
+    queue.promote([in_part(0, 0)])
+    queue.done(queue.take() or live(0))
+    assert (queue.missing, queue.missing_shards) == (Amount(1, 10), [0])
+
+
+@pytest.mark.parametrize("why", ["failed", "displaced"])
+def test_promoted_blocks_that_fail_do_not_pile_up(monkeypatch: pytest.MonkeyPatch, why: str) -> None:
+    monkeypatch.setattr(resync_queue, "MAX_TRACKED_BLOCKS", 1)
+    queue, tried = ResyncQueue(), 0
+    for part in range(10):
+        queue.promote(in_part(part, it) for it in range(1000))
+        tried += len(list(failed_attempts(queue, why, 1000)))
+    assert 4096 <= tried < 10_000
+
+
 STEPS = st.lists(st.tuples(
-    st.sampled_from(["add", "replace", "take", "done", "failed", "displaced"]), st.integers(0, 12)
+    st.sampled_from(["add", "promote", "replace", "take", "done", "failed", "displaced"]), st.integers(0, 12)
 ), max_size=60)
 
 
@@ -174,6 +205,10 @@ def test_totals_stay_consistent(steps: list[tuple[str, int]]) -> None:
         if action == "add":
             queue.add([live(number)])
             missing.add(number)
+        elif action == "promote":
+            if queue.promote([live(number)]):
+                assert queue.first == live(number)
+                missing.add(number)
         elif action == "replace":
             queue.replace(part, [live(number)])
             missing = {item for item in missing if shard_of(live(item).block) != part} | {number}

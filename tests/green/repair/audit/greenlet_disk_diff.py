@@ -173,3 +173,10 @@ def test_nothing_is_fetched_for_a_disk_that_fails_until_it_is_back(site: DrainHa
     assert (missing, len(comparisons)) == ([1, 0, 1], 2), (
         "it is compared as soon as the disk fails, and when it is back"
     )
+
+
+def test_promoted_block_of_removed_content_is_forgotten(site: DrainHarness) -> None:
+    block = multihash(SHA2_256, b"removed before its shard was compared")
+    site.diff._queue.promote([LiveBlock(block, 2, SIZE, False)])
+    site.compare_surplus(block)
+    assert site.diff.counts.missing_blocks == 0
