@@ -107,8 +107,8 @@ class CutBatch(CodedIngest):
         """Return the root and the blocks of each content's map."""
         return {cid: MapBuilder(it for it in stripes if cid.multihash in it.leaves).finish() for cid in self._contents}
 
-    def _last_map_blocks(self, stripes: list[Stripe]) -> list[Block]:
-        return list(dict.fromkeys(it for _, blocks in self._maps(stripes).values() for it in blocks))
+    def _forecast_map(self, last: list[Stripe]) -> list[Block]:
+        return list(dict.fromkeys(it for _, blocks in self._maps(self._map.stripes + last).values() for it in blocks))
 
     def _write_map(self) -> None:
         maps = self._maps(self._map.stripes)

@@ -349,14 +349,14 @@ class CodedIngest(Ingest):
 
     def _write_map_early(self, last: Sequence[OpenStripe]) -> None:
         """Save every member a sync. If a stripe is given up after all, the real map is another, and this is garbage."""
-        stripes = [*self._map.stripes, *(written[0] for it in last if (written := it.result()))]
-        if len(stripes) + len(self._map.maps) < stripe_map.MAX_WITH_CUTS:
-            blocks = [it for it in self._last_map_blocks(stripes) if len(it.data) <= SMALL]
-            self._put_small_map_blocks([(it.cid, memoryview(it.data)) for it in blocks])
-            self._early_maps.update(it.cid for it in blocks)
+        stripes = [written[0] for it in last if (written := it.result())]
+        blocks = [it for it in self._forecast_map(stripes) if len(it.data) <= SMALL]
+        self._put_small_map_blocks([(it.cid, memoryview(it.data)) for it in blocks])
+        self._early_maps.update(it.cid for it in blocks)
 
-    def _last_map_blocks(self, stripes: list[Stripe]) -> list[Block]:
-        return stripe_map.MapBuilder(stripes, self._map.maps).finish()[1]
+    def _forecast_map(self, last: list[Stripe]) -> list[Block]:
+        builder = stripe_map.MapBuilder(self._map.stripes, self._map.maps)
+        return [block for it in last for block in builder.add(it)] + builder.finish()[1]
 
     def add_branches(self, blocks: list[Block]) -> None:
         """See `Ingest.add_branches`."""

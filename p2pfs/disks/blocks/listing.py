@@ -23,10 +23,7 @@ log = logging.getLogger(__name__)
 
 SAMPLES = 8
 PROBES = 2
-"""How many small packed blocks a listing of a shard checks. If one is gone, its whole pack is verified.
-
-A larger one would cost a seek of its own, and its pack is compared with its table.
-"""
+"""How many packed blocks a listing of a shard checks. If one is gone, its whole pack is verified."""
 MAX_WARNINGS = 100
 DAMAGE_ERRNOS = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
 """The errors from an inode that is on a bad sector, fails its checksum, or is inconsistent."""
@@ -77,7 +74,10 @@ class Listing:
         self._packs.compare_tables(shard)
         files = self.files(shard)
         packed = self._packs.blocks(shard)
-        if not all(map(self._packs.stat, sorted(it for it in packed if packed[it] <= MAX_SMALL_BYTES)[:PROBES])):
+        # A large one costs a seek of its own, which only a pack that may differ from its table is worth.
+        first = sorted(packed)[:PROBES]
+        probes = [it for it in first if packed[it] <= MAX_SMALL_BYTES or not self._packs.is_stamped(it)]
+        if not all(map(self._packs.stat, probes)):
             self._packs.resolve_doubts()
             packed = self._packs.blocks(shard)
         return {*files, *packed}

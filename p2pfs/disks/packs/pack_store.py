@@ -188,6 +188,12 @@ class PackStore:
 
         return self._look_up(find, block if is_final else None)
 
+    def is_stamped(self, block: Multihash) -> bool:
+        """Return whether a block is in a pack that has not been written to since its table was. Never raises."""
+        with contextlib.suppress(OSError):
+            return (place := self._index.place(block)) is not None and self._folder.is_stamped(place.pack)
+        return False
+
     def remove(self, block: Multihash, token: int) -> bool | None:
         """See `Records.remove`."""
         return self._look_up(lambda: self._records.remove(block, token))

@@ -114,7 +114,7 @@ class MapBuilder:
     """Builds a map in bounded memory. Its methods return the blocks that have become complete."""
 
     def __init__(self, stripes: Iterable[Stripe] = (), maps: Iterable[CID] = ()) -> None:
-        """It may begin with fewer than MAX_WITH_CUTS entries."""
+        """It may begin with what another builder has, or with a few stripes."""
         self.stripes = list(stripes)
         self.maps = list(maps)
         """Together with `stripes`, everything that was added."""
