@@ -14,6 +14,7 @@ from devtools.harness.relay import Relay
 from p2pfs import Client, errors
 from p2pfs.client.rpc import failure_detection
 from p2pfs.net.client_connection import Connection
+from p2pfs.net.framed_socket import Stream
 from tests.cluster.mount.mounts import mounted
 
 MIB = 1 << 20
@@ -83,16 +84,16 @@ def test_a_read_goes_on_with_the_version_that_it_began_with(remote, local, relay
 def test_an_upload_sends_only_the_rest(remote, local, relay, tmp_path, monkeypatch, as_objects):
     (folder := tmp_path / "folder").mkdir()
     (folder / "file").write_bytes(data := random.Random().randbytes(48 * MIB))
-    relay.cut_after_bytes, resent, real = 40 * MIB, [], Connection.send_record
+    relay.cut_after_bytes, resent, real = 40 * MIB, [], Stream.send
 
-    def send_record(self, name, *args, body=None, **more):
-        resent.append(len(body or b"") * (remote.address != relay.address))
-        real(self, name, *args, body=body, **more)
+    def send(self, *pieces, **more):
+        resent.append(sum(map(len, pieces)) * (remote.address != relay.address))
+        real(self, *pieces, **more)
 
-    monkeypatch.setattr(Connection, "send_record", send_record)
+    monkeypatch.setattr(Stream, "send", send)
     remote.store_objects(folder, "s3://versioned/rest/") if as_objects else remote.store(folder, name="rest")
     assert b"".join(local.read("s3://versioned/rest/file" if as_objects else "rest/file")) == data
-    assert 0 < sum(resent) < 40 * MIB
+    assert 7 * MIB < sum(resent) < 40 * MIB
 
 
 @pytest.mark.parametrize("verb", [b"LINKOBJECT", b"PUTOBJECTS"])
