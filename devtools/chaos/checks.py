@@ -5,7 +5,6 @@ import itertools
 import json
 import re
 import shutil
-import signal
 import sqlite3
 import statistics
 import tempfile
@@ -107,14 +106,7 @@ def descriptors(node: Node) -> int:
 
 def greenlets(node: Node) -> int:
     """Count the greenlets that the node logs on SIGUSR1, except those of connections, which `descriptors` covers."""
-    before = len(node.log())
-    node.signal(signal.SIGUSR1)
-
-    def text() -> str:
-        return node.log()[before:]
-
-    wait_until(lambda: "end of the greenlet dump" in text(), 60, f"{node.name} logs its greenlets")
-    return len(re.findall(r'<(?:gevent\S*\.)?Greenlet (?!"connections/connection"|"reverse-dial/dial-)', text()))
+    return len(re.findall(r'<(?:gevent\S*\.)?Greenlet (?!"connections/connection"|"reverse-dial/dial-)', node.dump()))
 
 
 def settled_greenlets(node: Node, limit: int) -> int:

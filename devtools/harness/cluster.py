@@ -262,6 +262,13 @@ class Node:
         assert self.process is not None
         self.process.send_signal(number)
 
+    def dump(self) -> str:
+        """Return the whole dump of greenlets that the node logs on SIGUSR1, a line at a time."""
+        known = len(self.log())
+        self.signal(signal.SIGUSR1)
+        wait_until(lambda: "end of the greenlet dump" in self.log()[known:], 60, f"{self.name} logs its greenlets")
+        return self.log()[known:]
+
     def kill(self) -> None:
         """kill -9, and wait until it is gone."""
         if self.process is not None and self.process.poll() is None:

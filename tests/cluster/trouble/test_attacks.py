@@ -6,7 +6,6 @@
 import filecmp
 import os
 import random
-import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -42,11 +41,7 @@ def descriptors(node: Node) -> int:
 
 
 def greenlets(node: Node) -> int:
-    """Count the node's greenlets in the dump that it logs on SIGUSR1."""
-    known = len(node.log())
-    node.signal(signal.SIGUSR1)
-    wait_until(lambda: '<Greenlet "connections/accept-tcp"' in node.log()[known:], 60, "it says what it does")
-    return node.log()[known:].count('<Greenlet "')
+    return node.dump().count('<Greenlet "')
 
 
 def refused(node: Node, reason: str) -> float:

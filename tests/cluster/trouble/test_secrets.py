@@ -150,8 +150,7 @@ def reloads(node: Node) -> None:
         path.chmod(mode)
         node.signal(signal.SIGHUP)
         wait_until(lambda message=message: message in node.log(), 20, message)
-    node.signal(signal.SIGUSR1)
-    wait_until(lambda: "greenlet" in node.log().rpartition("chmod")[2], 60, "a dump")
+    node.dump()
 
 
 def commands(transcript: Transcript, folder: Path) -> None:
