@@ -34,7 +34,7 @@ AGED_SHARE = 0.72
 """The loads then fill the disks from this share to about 0.88."""
 AGING_ROUNDS = 3
 """Each deletes or overwrites a third of the objects."""
-IDLE_S = 1.5
+IDLE_S, CALM_S = 1.5, 12.0
 
 
 class Load(NamedTuple):
@@ -131,14 +131,23 @@ class Machine:
             deleted, overwritten = chosen[len(chosen) // 4 :], chosen[: len(chosen) // 4]
             self._each(8, lambda it: self._expect("DELETE", f"old/{it}", 204), deleted)
             for some in (overwritten, deleted):
-                self._system.free_deleted()
+                self._free_deleted()
                 self._each(8, lambda it: self.put(f"old/{it}", sizes[it]), some)
+        self._free_deleted()
+
+    def _free_deleted(self) -> None:
         self._system.free_deleted()
+        self._finish_background_work()  # as in the months that aging takes
+
+    def _finish_background_work(self) -> None:
+        self._set_speed(0, 1e12)
+        wait_until(lambda: self._is_idle(CALM_S), 600, "the disks are idle")
 
     def measure(self, loads: Sequence[Load]) -> Iterator[list[float]]:
         """Yield the MB/s of each load in the COLUMNS. All are written before the first is read, with cold caches."""
         keys = {it: [f"{it.size}/{number:04}" for number in range(it.objects)] for it in loads}
         puts_s = [self._charged_s(it.clients, functools.partial(self.put, size=it.size), keys[it]) for it in loads]
+        self._finish_background_work()
         for load, put_s in zip(loads, puts_s, strict=True):
             orders = keys[load], random.Random(2).sample(keys[load], load.objects)
             gets_s = [self._charged_s(load.clients, self.get, it, is_cold=True) for it in orders]
@@ -159,10 +168,10 @@ class Machine:
         for disk in self._disks:
             disk.set_speed(seek_s, bytes_per_s)
 
-    def _is_idle(self) -> bool:
+    def _is_idle(self, seconds: float = IDLE_S) -> bool:
         os.sync()
         counts = [it.counts() for it in self._disks]
-        time.sleep(IDLE_S)
+        time.sleep(seconds)
         return counts == [it.counts() for it in self._disks]
 
     @staticmethod

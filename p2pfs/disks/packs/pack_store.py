@@ -291,7 +291,9 @@ class PackStore:
         self._looked_at, states, before = self._outlook(), dict(self._index.packs.states), self._seen
         if self._records.host.is_read_only:
             return
-        packs = sorted(worth_compacting(states, is_nearly_full), key=lambda it: self._retry_at.get(it, 0))
+        with disk_errors(self._failure):
+            packs = worth_compacting(states, is_nearly_full, self._folder.disk_bytes()[1])
+        packs.sort(key=lambda it: self._retry_at.get(it, 0))
         begin, self._retry_at = time.monotonic(), {pack: at for pack, at in self._retry_at.items() if pack in packs}
         self._seen = {it: states[it] for it in packs if self._retry_at.get(it, 0) <= begin}
         while self._check.hopeless:

@@ -9,6 +9,7 @@ import pytest
 
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
+from p2pfs.disks.index.pack_locations import PackState
 from p2pfs.disks.packs import appender, pack_folder
 from p2pfs.disks.packs.compaction import MAX_SMALL_PACKS, worth_compacting
 from p2pfs.disks.packs.pack_format import LARGE_BYTES
@@ -32,6 +33,14 @@ def test_a_removal_frees_its_space_without_copying(disk):
     assert disk.compact() == 0 and disk.packs == packs
     assert before - allocated_bytes(disk) >= len(SIZES) * LARGE_BYTES - 8192
     disk.check()
+
+
+@pytest.mark.parametrize(("free_gib", "gathered"), [(100, [80]), (3.3, [80, 50]), (0.5, [80, 50, 30])])
+def test_holes_are_gathered_as_far_as_new_packs_would_go_into_them(free_gib, gathered):
+    gib, percents = 2**30, (20, 80, 30, 50)
+    states = {bytes([it]): PackState(gib, gib - it * gib // 100, it * gib // 100) for it in percents}
+    assert [it[0] for it in worth_compacting(states, False, int(free_gib * gib))] == gathered
+    assert not worth_compacting(states, True, int(free_gib * gib))
 
 
 def test_a_hole_waits_for_the_sync_of_its_mark(disk, monkeypatch):
@@ -158,7 +167,7 @@ def test_random_histories(disk, seed, monkeypatch):
     assert all(it.dead_bytes <= states[pack].dead_bytes for pack, it in disk.store.index.packs.states.items())
     for _ in range(3):
         disk.compact()
-    assert not worth_compacting(disk.store.index.packs.states, is_nearly_full=True)
+    assert not worth_compacting(disk.store.index.packs.states, is_nearly_full=True, free_bytes=0)
     disk.check()
 
 
