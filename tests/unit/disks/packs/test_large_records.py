@@ -35,7 +35,7 @@ def test_a_removal_frees_its_space_without_copying(disk):
     disk.check()
 
 
-@pytest.mark.parametrize(("free_gib", "gathered"), [(100, [80]), (3.3, [80, 50]), (0.5, [80, 50, 30])])
+@pytest.mark.parametrize(("free_gib", "gathered"), [(100, [80]), (2.4, [80, 50]), (0.5, [80, 50, 30])])
 def test_holes_are_gathered_as_far_as_new_packs_would_go_into_them(free_gib, gathered):
     gib, percents = 2**30, (20, 80, 30, 50)
     states = {bytes([it]): PackState(gib, gib - it * gib // 100, it * gib // 100) for it in percents}
