@@ -32,8 +32,13 @@ def new_buffer(is_huge: bool = True) -> memoryview:
 
 def buffer_in(mapped: mmap.mmap) -> memoryview:
     """Return a new view of the buffer whose `obj` is `mapped`."""
-    begin = -ctypes.addressof(ctypes.c_char.from_buffer(mapped)) % HUGE_PAGE_BYTES
+    begin = -address_of(mapped) % HUGE_PAGE_BYTES
     return memoryview(mapped)[begin : begin + MAX_BLOCK]
+
+
+def address_of(memory: mmap.mmap | memoryview) -> int:
+    """Return where writable memory begins."""
+    return ctypes.addressof(ctypes.c_char.from_buffer(memory))
 
 
 class SpareBuffers:
@@ -61,20 +66,21 @@ class AlignedCopies:
         self._spare = Spares[memoryview](most)
 
     def copy(self, data: memoryview) -> memoryview:
-        """Return a copy of a block. One of another size than a default leaf gets ordinary memory."""
-        if len(data) != self.SLOT_BYTES:
+        """Return a copy of a block. One that is small, or larger than a default leaf, gets ordinary memory."""
+        if not MIN_BYTES <= len(data) <= self.SLOT_BYTES:
             return memoryview(bytes(data))
         if (slot := self._spare.take()) is None:
             slot = (buffer := new_buffer())[: self.SLOT_BYTES]
             self._spare.add(buffer[self.SLOT_BYTES :])
-        slot[:] = data
-        return slot
+        slot[: len(data)] = data
+        return slot[: len(data)]
 
     def recycle(self, copies: Iterable[memoryview]) -> None:
         """Take back copies that nothing reads any more."""
         for copy in copies:
-            if len(copy) == self.SLOT_BYTES:
-                self._spare.add(copy)
+            if isinstance(copy.obj, mmap.mmap):
+                start = address_of(copy) - address_of(copy.obj)
+                self._spare.add(memoryview(copy.obj)[start : start + self.SLOT_BYTES])
 
 
 def align(buffer: memoryview, used_bytes: int, blocks: list[memoryview]) -> list[memoryview]:

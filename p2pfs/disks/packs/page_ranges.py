@@ -4,12 +4,12 @@ Direct I/O moves whole pages between aligned addresses. A large block in an alig
 goes through a scratch buffer: headers, small blocks, and the end of each large one.
 """
 
-import ctypes
 import errno
 import mmap
 import os
 from collections.abc import Callable, Sequence
 
+from p2pfs.disks.blocks.direct_io import address_of
 from p2pfs.disks.device_reads import PAGE_BYTES, set_direct, whole_pages
 from p2pfs.disks.packs.pack_format import LARGE_BYTES
 
@@ -57,7 +57,7 @@ def _transfer(call: _Transfer, fd: int, vectors: list[memoryview], span: range, 
 
 
 def _is_aligned(view: memoryview) -> bool:
-    return not view.readonly and not ctypes.addressof(ctypes.c_char.from_buffer(view)) % PAGE_BYTES
+    return not view.readonly and not address_of(view) % PAGE_BYTES
 
 
 def _call_directly(call: _Transfer, fd: int, vectors: list[memoryview], at: int) -> int:

@@ -29,3 +29,13 @@ def test_align_keeps_the_content(sizes: list[int], is_aligned: bool) -> None:
     assert moved == contents
     addresses = [ctypes.addressof(ctypes.c_char.from_buffer(it)) for it in moved if it]
     assert {it % SECTOR_BYTES == 0 for it in addresses} == {is_aligned}
+
+
+def test_the_copy_of_a_piece_is_aligned_and_its_slot_is_reused_whole():
+    copies, piece, leaf = direct_io.AlignedCopies(2), random.randbytes(349_526), random.randbytes(2**20)
+    first, second = copies.copy(memoryview(piece)), copies.copy(memoryview(leaf))
+    address = direct_io.address_of(first)
+    assert first == piece and not address % direct_io.SECTOR_BYTES
+    copies.recycle([first, copies.copy(memoryview(b"small"))])
+    again = copies.copy(memoryview(leaf[::-1]))
+    assert direct_io.address_of(again) == address and again == leaf[::-1] and second == leaf
