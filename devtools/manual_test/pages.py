@@ -7,7 +7,7 @@ from devtools.harness.cluster import ROOT
 TESTED_ELSEWHERE = ("CONTAINERS", "MIRROR")
 """By the step `image` of `make check`, and by tests/cluster/operations/test_documents.py."""
 PAGES = (*(it.stem for it in (ROOT / "docs").glob("*.md") if it.stem not in TESTED_ELSEWHERE),
-         *(f"internals/{it}" for it in ("API", "CIPHERS", "CLUSTERS", "GATEWAY", "STORE")))
+         "reference/API", "internals/CIPHERS", "internals/CLUSTERS", "reference/GATEWAY", "internals/STORE")
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 COMMAND = re.compile(r"(\w+=\S+ )?(p2pfs-cli|p2pfs-node|systemctl|journalctl|usermod|apt|aws|rclone|curl|promtool|grep"
                      r"|tar|df|python) ")

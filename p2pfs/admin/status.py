@@ -160,7 +160,7 @@ class StatusHandlers:
             )
 
     def status_report(self) -> Status:
-        """Return this node's view of its own and the cluster's health. docs/internals/OUTPUT.md explains each field."""
+        """Return this node's view of its own and the cluster's health. docs/reference/OUTPUT.md explains each field."""
         cluster, config = self.cluster, self.config()
         members = cluster.members()
         usage = self.local.usage()

@@ -1,4 +1,4 @@
-"""The verbs that report on a cluster to its operator (docs/internals/OUTPUT.md). Fields that came later have a default.
+"""The verbs that report on a cluster to its operator (docs/reference/OUTPUT.md). Fields that came later have a default.
 """
 
 from typing import Annotated, NamedTuple
@@ -72,7 +72,7 @@ class ListedProblem(NamedTuple):
 
 
 class Remedy(NamedTuple):
-    """One way to resolve a reason of `status`. docs/internals/OUTPUT.md lists the actions and conditions."""
+    """One way to resolve a reason of `status`. docs/reference/OUTPUT.md lists the actions and conditions."""
 
     reason: str
     action: str
@@ -86,7 +86,7 @@ class Remedy(NamedTuple):
 
 
 class Status(NamedTuple):
-    """The health of the node and the cluster (docs/internals/OUTPUT.md). Older nodes omit fields with a default."""
+    """The health of the node and the cluster (docs/reference/OUTPUT.md). Older nodes omit fields with a default."""
 
     verdict: str
     """`healthy`, `degraded`, `at-risk` or `lost`."""

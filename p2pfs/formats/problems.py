@@ -1,6 +1,6 @@
 """A fault that one node reports for `status`, and its remedies in a form that a program can follow.
 
-docs/internals/OUTPUT.md lists the actions.
+docs/reference/OUTPUT.md lists the actions.
 """
 
 import re

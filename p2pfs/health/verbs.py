@@ -1,4 +1,4 @@
-"""The verbs that report on the health and the space of a node and its cluster (docs/internals/OUTPUT.md)."""
+"""The verbs that report on the health and the space of a node and its cluster (docs/reference/OUTPUT.md)."""
 
 from typing import Annotated, NamedTuple
 

@@ -1,4 +1,4 @@
-"""The response to `LINK?transfer`: a head, then a file's pieces, each after its digest (docs/internals/CLIENT.md).
+"""The response to `LINK?transfer`: a head, then a file's pieces, each after its digest (docs/reference/CLIENT.md).
 
 A batch asks for many files or listings at once, or for what a changed file needs. Its response has several heads.
 

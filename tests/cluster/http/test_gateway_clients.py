@@ -54,7 +54,7 @@ def test_helia_and_verified_fetch(served: ServedTree, tmp_path: Path) -> None:
     assert result == {
         "sha256": hashlib.sha256(CONTENT).hexdigest(), "names": ["big", "sub"], "status": 206, "part": b"56789".hex(),
     }
-    manual = (Path(__file__).parents[3] / "docs/internals/GATEWAY.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/reference/GATEWAY.md").read_text()
     (tmp_path / "cat.mjs").write_text(manual.partition("```js\n")[2].partition("```")[0])
     assert run(str(node), "cat.mjs", served.url, served.cid, "big", cwd=tmp_path) == CONTENT
 

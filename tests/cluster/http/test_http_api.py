@@ -222,7 +222,7 @@ def test_errors_are_json(api: Api) -> None:
     assert api.request("OPTIONS", "files/x").headers["Allow"] == "GET, PUT, DELETE, HEAD, OPTIONS"
 
 
-# --- docs/internals/API.md ---------------------------------------------------------------------------
+# --- docs/reference/API.md ---------------------------------------------------------------------------
 
 def test_documented_routes_match_code() -> None:
     documented = {row[0].strip("`"): row[1:] for row in cells(section("API.md", "Requests"))}

@@ -62,6 +62,6 @@ def test_invalid_advice_is_refused(value: object) -> None:
 
 
 def test_the_manual_lists_every_action_and_condition() -> None:
-    page = (Path(__file__).parents[3] / "docs/internals/OUTPUT.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/reference/OUTPUT.md").read_text()
     first_cells = "".join(re.findall(r"(?m)^\| [^|]+", page.split("## Advice\n")[1].split("\n## ")[0]))
     assert set(re.findall("`(.+?)`", first_cells)) == {"action", "only_if", *ACTIONS, *filter(None, CONDITIONS)}
