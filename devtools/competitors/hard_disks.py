@@ -34,7 +34,7 @@ AGED_SHARE = 0.72
 """The loads then fill the disks from this share to about 0.88."""
 AGING_ROUNDS = 3
 """Each deletes or overwrites a third of the objects."""
-IDLE_S, CALM_S = 1.5, 12.0
+IDLE_S, CALM_S = 1.5, 25.0
 
 
 class Load(NamedTuple):

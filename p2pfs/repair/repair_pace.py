@@ -37,11 +37,16 @@ class RepairPace:
         self._most_workers = min(MAX_WORKERS, spare_bytes(config()) // BYTES_PER_WORKER)
 
     @property
+    def are_clients_busy(self) -> bool:
+        """Whether any member serves clients."""
+        return self.clients.is_busy(time.monotonic()) or self._are_peers_busy()
+
+    @property
     def rate(self) -> int:
         """The present limit, in bytes per second."""
         repair = (config := self._config()).repair
         # Someone may be working at a part-time member.
-        if config.node.always_on == "no" or self.clients.is_busy(time.monotonic()) or self._are_peers_busy():
+        if config.node.always_on == "no" or self.are_clients_busy:
             return repair.rate
         # A `rate` that someone has chosen may be there to spare a link.
         return max(repair.rate, repair.idle_rate or DEFAULT_IDLE_RATE * (repair.rate == DEFAULT_RATE))

@@ -290,11 +290,11 @@ class DiskStore:
         except OSError as error:
             raise disk_error(f"cannot stat the disk of {self._data_dir}", error) from error
 
-    def maintain_packs(self) -> Iterator[int]:
+    def maintain_packs(self, are_clients_busy: bool = False) -> Iterator[int]:
         """See `PackStore.maintain`."""
         with disk_errors(f"cannot stat the disk of {self._data_dir}"):
             is_nearly_full = self._space.is_disk_nearly_full()
-        yield from self.packs.maintain(is_nearly_full)
+        yield from self.packs.maintain(is_nearly_full, are_clients_busy)
 
     @property
     def inodes(self) -> Inodes:

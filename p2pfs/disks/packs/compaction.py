@@ -34,27 +34,29 @@ SCATTERED_SHARE = 0.75
 """A pack with this share of holes is compacted too. That frees nothing, but lets new packs have large extents."""
 SCATTERED_SHARE_IF_CROWDED = 0.25
 """The share on a disk with few large extents left. Gathering a byte of free space then copies at most three."""
-MAX_FREE_IN_HOLES = 1 / 3
-"""Beyond this share of the free space, new packs would soon go into holes, and cost a seek for each."""
+MAX_FREE_IN_HOLES, MAX_FREE_IN_HOLES_IF_BUSY = 1 / 3, 2 / 3
+"""Beyond this share of the free space, new packs would soon go into holes, and cost a seek for each. The difference
+lets a burst of writes pass before the holes are gathered.
+"""
 MOVE_BYTES = 8 * 1024 * 1024
 
 
-def worth_compacting(states: Mapping[PackId, PackState], is_nearly_full: bool, free_bytes: int) -> list[PackId]:
+def worth_compacting(states: Mapping[PackId, PackState], is_nearly_full: bool, max_hole_bytes: float) -> list[PackId]:
     """Return the packs to compact, the emptiest first."""
     known = {pack: it for pack, it in states.items() if it.size >= 0}
     share = DEAD_SHARE_IF_FULL if is_nearly_full else DEAD_SHARE
     packs = {pack for pack, it in known.items() if it.dead_bytes >= share * (it.size - it.hollow_bytes)}
     if not is_nearly_full:
-        packs.update(_scattered(known, free_bytes))
+        packs.update(_scattered(known, max_hole_bytes))
     if len(small := [pack for pack, it in known.items() if appender.is_small(it.size)]) > MAX_SMALL_PACKS:
         packs.update(small)
     return sorted(packs, key=lambda pack: (known[pack].live_bytes / max(1, known[pack].size), pack))
 
 
-def _scattered(states: Mapping[PackId, PackState], free_bytes: int) -> Iterator[PackId]:
+def _scattered(states: Mapping[PackId, PackState], max_hole_bytes: float) -> Iterator[PackId]:
     """Yield the packs whose holes are worth gathering."""
     shares = {pack: it.hollow_bytes / max(it.size, appender.PACK_BYTES) for pack, it in states.items()}
-    excess_bytes = sum(it.hollow_bytes for it in states.values()) - MAX_FREE_IN_HOLES * free_bytes
+    excess_bytes = sum(it.hollow_bytes for it in states.values()) - max_hole_bytes
     for pack in sorted(shares, key=shares.__getitem__, reverse=True):
         if shares[pack] < (SCATTERED_SHARE_IF_CROWDED if excess_bytes > 0 else SCATTERED_SHARE):
             break

@@ -13,7 +13,7 @@ from p2pfs.disks.datadir import Packing, disk_error, disk_errors
 from p2pfs.disks.index.pack_index import PackIndex
 from p2pfs.disks.index.pack_locations import MAX_SMALL_BYTES, PackId, PackState
 from p2pfs.disks.packs.appender import Appender, NewRecord
-from p2pfs.disks.packs.compaction import Compaction, worth_compacting
+from p2pfs.disks.packs.compaction import MAX_FREE_IN_HOLES, MAX_FREE_IN_HOLES_IF_BUSY, Compaction, worth_compacting
 from p2pfs.disks.packs.pack_check import Checked, PackCheck
 from p2pfs.disks.packs.pack_folder import PackFolder, shard_of_pack
 from p2pfs.disks.packs.pack_table import Entry
@@ -279,7 +279,7 @@ class PackStore:
         """Return whether `maintain` may have something to do. Does no I/O."""
         return bool(self._seen or self.removals or self._check.due()) or self._looked_at != self._outlook()
 
-    def maintain(self, is_nearly_full: bool) -> Iterator[int]:
+    def maintain(self, is_nearly_full: bool, are_clients_busy: bool = False) -> Iterator[int]:
         """Settle removals, verify the packs in doubt, and compact. Yields the bytes of each step.
 
         Only one call may run at a time.
@@ -292,13 +292,15 @@ class PackStore:
         if self._records.host.is_read_only:
             return
         with disk_errors(self._failure):
-            packs = worth_compacting(states, is_nearly_full, self._folder.disk_bytes()[1])
+            free_bytes = self._folder.disk_bytes()[1]
+        packs = worth_compacting(states, is_nearly_full, MAX_FREE_IN_HOLES * free_bytes)
+        urgent = set(worth_compacting(states, is_nearly_full, MAX_FREE_IN_HOLES_IF_BUSY * free_bytes))
         packs.sort(key=lambda it: self._retry_at.get(it, 0))
         begin, self._retry_at = time.monotonic(), {pack: at for pack, at in self._retry_at.items() if pack in packs}
         self._seen = {it: states[it] for it in packs if self._retry_at.get(it, 0) <= begin}
         while self._check.hopeless:
             yield from self._try(Compaction.set_aside, self._check.hopeless.pop())
-        for pack in self._seen:
+        for pack in [it for it in self._seen if it in urgent or not are_clients_busy]:
             if time.monotonic() > begin + ROUND_S or sum(at > begin for at in self._retry_at.values()) >= MANY_PACKS:
                 break
             # While a collection or a drain is still at work in a pack, its other records may be next.

@@ -65,8 +65,8 @@ class PackWorker(Worker):
 
     def _work(self, disk: Disk, store: DiskStore) -> None:
         try:
-            dead_bytes = store.index.packs.dead_bytes
-            self._run(disk, DiskStore.maintain_packs)
+            dead_bytes, are_clients_busy = store.index.packs.dead_bytes, self._audit.pace.are_clients_busy
+            self._run(disk, lambda it: it.maintain_packs(are_clients_busy))
             if store.index.packs.dead_bytes < dead_bytes:
                 self._audit.passes.space_freed()
             until = time.monotonic() + ROUND_S  # then compaction has its turn again

@@ -35,12 +35,26 @@ def test_a_removal_frees_its_space_without_copying(disk):
     disk.check()
 
 
-@pytest.mark.parametrize(("free_gib", "gathered"), [(100, [80]), (2.4, [80, 50]), (0.5, [80, 50, 30])])
-def test_holes_are_gathered_as_far_as_new_packs_would_go_into_them(free_gib, gathered):
+@pytest.mark.parametrize(("max_gib", "gathered"), [(30, [80]), (0.8, [80, 50]), (0.1, [80, 50, 30])])
+def test_holes_are_gathered_as_far_as_new_packs_would_go_into_them(max_gib, gathered):
     gib, percents = 2**30, (20, 80, 30, 50)
     states = {bytes([it]): PackState(gib, gib - it * gib // 100, it * gib // 100) for it in percents}
-    assert [it[0] for it in worth_compacting(states, False, int(free_gib * gib))] == gathered
-    assert not worth_compacting(states, True, int(free_gib * gib))
+    assert [it[0] for it in worth_compacting(states, False, max_gib * gib)] == gathered
+    assert not worth_compacting(states, True, max_gib * gib)
+
+
+def test_holes_that_are_not_urgent_are_gathered_once_the_clients_rest(disk, monkeypatch):
+    def maintain(are_clients_busy):
+        return sum(sum(disk.store.packs.maintain(False, are_clients_busy)) for _ in range(2))
+
+    monkeypatch.setattr(appender, "PACK_BYTES", 8 * LARGE)
+    blocks = disk.put(8, LARGE)
+    disk.restart()
+    disk.delete(blocks[:4])
+    monkeypatch.setattr(pack_folder.PackFolder, "disk_bytes", lambda self: (2**30, 9 * LARGE))
+    assert not maintain(True) and disk.store.packs.has_work()
+    assert maintain(False)
+    disk.check()
 
 
 def test_a_hole_waits_for_the_sync_of_its_mark(disk, monkeypatch):
@@ -167,7 +181,7 @@ def test_random_histories(disk, seed, monkeypatch):
     assert all(it.dead_bytes <= states[pack].dead_bytes for pack, it in disk.store.index.packs.states.items())
     for _ in range(3):
         disk.compact()
-    assert not worth_compacting(disk.store.index.packs.states, is_nearly_full=True, free_bytes=0)
+    assert not worth_compacting(disk.store.index.packs.states, is_nearly_full=True, max_hole_bytes=0)
     disk.check()
 
 
