@@ -1,6 +1,7 @@
 """Reads what is on the device instead of in the page cache. Remembers what is reread, and what is slow to fail."""
 
 import contextlib
+import ctypes
 import errno
 import fcntl
 import mmap
@@ -85,6 +86,11 @@ class DatabaseEvictor:
         if self._fd is not None:
             os.close(self._fd)
             self._fd = None
+
+
+def address_of(memory: mmap.mmap | memoryview) -> int:
+    """Return where writable memory begins."""
+    return ctypes.addressof(ctypes.c_char.from_buffer(memory))
 
 
 def whole_pages(length: int) -> int:

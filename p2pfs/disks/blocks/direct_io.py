@@ -6,7 +6,6 @@ two to six times as long on a virtual disk.
 """
 
 import contextlib
-import ctypes
 import errno
 import fcntl
 import mmap
@@ -14,6 +13,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator
 
 from p2pfs.base.buffer_reuse import Spares
+from p2pfs.disks.device_reads import address_of
 from p2pfs.protocol.wire import MAX_BLOCK
 
 MIN_BYTES = 256 * 1024
@@ -34,11 +34,6 @@ def buffer_in(mapped: mmap.mmap) -> memoryview:
     """Return a new view of the buffer whose `obj` is `mapped`."""
     begin = -address_of(mapped) % HUGE_PAGE_BYTES
     return memoryview(mapped)[begin : begin + MAX_BLOCK]
-
-
-def address_of(memory: mmap.mmap | memoryview) -> int:
-    """Return where writable memory begins."""
-    return ctypes.addressof(ctypes.c_char.from_buffer(memory))
 
 
 class SpareBuffers:

@@ -9,8 +9,7 @@ import mmap
 import os
 from collections.abc import Callable, Sequence
 
-from p2pfs.disks.blocks.direct_io import address_of
-from p2pfs.disks.device_reads import PAGE_BYTES, set_direct, whole_pages
+from p2pfs.disks.device_reads import PAGE_BYTES, address_of, set_direct, whole_pages
 from p2pfs.disks.packs.pack_format import LARGE_BYTES
 
 Range = tuple[int, memoryview]
