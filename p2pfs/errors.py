@@ -58,6 +58,12 @@ class NotFound(P2pfsError):
     exit_code = 3
 
 
+class Unproven(NotFound):
+    """The node knows no way to a CID from the pins within the caller's limit. The message begins with that CID."""
+
+    token = "UNPROVEN"
+
+
 class Unavailable(P2pfsError):
     """The data is stored, or may be, on nodes or disks that cannot be reached now."""
 

@@ -28,6 +28,7 @@ from p2pfs.net import certificates, https_certificates, tls
 from p2pfs.net.certificates import Authority, Key, PublicKey
 from p2pfs.net.pem import read_file
 from p2pfs.protocol import rights
+from p2pfs.protocol.limits import Limit
 
 log = logging.getLogger(__name__)
 
@@ -165,11 +166,11 @@ class Identity:
         return "the secret behind its certificate is not accepted any more"
 
     def issue_client(
-        self, key: PublicKey, name: str, role: str, now: datetime.datetime, end: datetime.datetime
+        self, key: PublicKey, name: str, role: str | Limit, now: datetime.datetime, end: datetime.datetime
     ) -> tuple[bytes, bytes]:
         """Return a client certificate and the CAs it must trust. Raises Refused if the nodes do not hold the CA."""
         if not self._authorities:
-            subject = f"/OU={rights.ROLE_PREFIX}{role}/CN={rights.CLIENT}/UID={name}"
+            subject = f"/OU={'/OU='.join(certificates.units_for(role))}/CN={rights.CLIENT}/UID={name}"
             raise errors.Refused(
                 "this cluster uses your own certificate authority, which the nodes do not hold; issue the certificate "
                 f"there, with the role in its subject and extendedKeyUsage=clientAuth: openssl req -subj '{subject}'"

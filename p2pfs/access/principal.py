@@ -4,6 +4,7 @@ import hashlib
 from typing import NamedTuple
 from urllib.parse import quote
 
+from p2pfs.protocol.limits import Limit
 from p2pfs.protocol.rights import KEY_ROLES, WRITE_ONCE_ROLES, Right
 
 NO_RIGHTS = Right(0)
@@ -35,6 +36,8 @@ class Principal(NamedTuple):
     """Changes when the access key is replaced, or gets another secret or other rights."""
     doubt: str = ""
     """Why the node cannot tell whether this token was revoked. It then shows only the cluster's status."""
+    limit: Limit | None = None
+    """The names of a token that has no role. Its requests reach the node on connections with that limit."""
 
     @property
     def is_anonymous(self) -> bool:
@@ -59,7 +62,9 @@ class Principal(NamedTuple):
         return NO_RIGHTS if self.is_limited else KEY_ROLES.get(self.role, NO_RIGHTS)
 
     def may(self, right: Right) -> bool:
-        """Return whether its role has this right."""
+        """Return whether its role has this right, or its limit has it for some names."""
+        if self.limit:
+            return right in KEY_ROLES["admin" if self.limit.write else "read"]
         return right in KEY_ROLES.get(self.role, NO_RIGHTS)
 
     def is_in_scope(self, bucket: str) -> bool:

@@ -9,6 +9,7 @@ import logging
 import os
 import re
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from p2pfs import errors
@@ -24,6 +25,9 @@ from p2pfs.cluster.features import Feature, lacking
 from p2pfs.net import certificates
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
+from p2pfs.net.tls import PeerIdentity
+from p2pfs.protocol import limits
+from p2pfs.protocol.limits import LIMITED, Limit
 from p2pfs.protocol.rights import ROLES, Right
 
 log = logging.getLogger(__name__)
@@ -42,29 +46,43 @@ class Logins:
     access_keys: AccessKeys
     gateways: Gateways
 
-    @handles(verbs.TOKEN)
+    @handles(verbs.TOKEN, admits_limited=True)
     def issue_token(self, session: Session, request: TokenRequest) -> AccessToken:
         """Issue a token, and return it with the URL of this node's HTTP gateway."""
-        role, seconds, user, subject = request
+        role, seconds, user, subject, read, write = request
         if (user or subject) and (Right.ADMINISTER | Right.LOCAL) not in session.peer.rights:
             raise errors.Forbidden("only the node's own gateway can make a token for a person")
-        if ROLES[role] & ~session.peer.rights:
-            raise errors.Forbidden(f"you have fewer rights than the role {role}, and cannot grant it")
+        is_own = role == LIMITED and not (read or write)
+        limit = (is_own and session.peer.limit) or self._requested_limit(role, read, write)
+        _check_grantable(session.peer, limit or role)
         if not 60 <= seconds <= MAX_TOKEN_S:
             raise errors.UsageError(f"a token must be valid for a minute to {MAX_TOKEN_S // 86400} days")
         # A token must not outlive the caller's own credentials either.
         expires = int(min(time.time() + seconds, session.peer.expires))
         shared_id = _shared_id(session, subject)
         id_bytes = shared_id or os.urandom(tokens.ID_BYTES)
-        text, claims = tokens.issue(self.identity.token_keys[0], role, expires, id_bytes, user and user_name(user))
+        key = self.identity.token_keys[0]
+        text, claims = tokens.issue(key, limit or role, expires, id_bytes, user and user_name(user))
         if not shared_id:
             self.revoker.note_new_token(claims.id)
-        log.info("made a token", extra={"id": claims.id, "role": role})
+        log.info("made a token", extra={"id": claims.id, "role": str(limit or role)})
         gateways, is_local = self.gateways, session.peer.kind == "local"
         return AccessToken(
             text, claims.id, role, expires, gateways.url_of(gateways.http, is_local), gateways.http.closed_reason,
-            gateways.authorities_for(gateways.http),
+            gateways.authorities_for(gateways.http), *limit or Limit(),
         )
+
+    def _requested_limit(self, role: str, read: Sequence[str], write: Sequence[str]) -> Limit | None:
+        limit = limits.requested(role, read, write)
+        if limit and (older := lacking(Feature.LIMITS, self.cluster.members())):
+            raise errors.Refused(f"these members would refuse a limit, so upgrade them first: {', '.join(older)}")
+        return limit
+
+    @handles(verbs.LIMIT)
+    def take_limit(self, session: Session, request: Limit) -> None:
+        """Treat this connection as one of a limited client from now on."""
+        limit = Limit.of(*request)
+        session.peer = session.peer._replace(rights=limit.rights | Right.LOCAL, limit=limit)
 
     @handles(verbs.VERIFYTOKEN)
     def verify_token(self, session: Session, request: ByToken) -> VerifiedToken:
@@ -75,7 +93,7 @@ class Logins:
         if is_login and not lacking(Feature.RECALL, self.cluster.members()):
             key = next(it for it in self.identity.token_keys if tokens.is_signed_by(it, text))
             cookie = tokens.login_for(key, text, os.urandom(tokens.LOGIN_NONCE_BYTES))
-        return VerifiedToken(claims.id, claims.role, claims.expires, claims.user, doubt, cookie)
+        return VerifiedToken(claims.id, claims.role, claims.expires, claims.user, doubt, cookie, claims.limit)
 
     @handles(verbs.LOGOUT)
     def log_out(self, session: Session, request: ByToken) -> None:
@@ -110,7 +128,8 @@ class Logins:
     @handles(verbs.GRANT)
     def grant(self, session: Session, request: GrantRequest) -> Signed:
         """Sign a client's certificate request, and return the certificate together with the CA."""
-        name, role, seconds, pem = request
+        name, role, seconds, pem, read, write = request
+        limit = self._requested_limit(role, read, write)
         if not NAME_RE.fullmatch(name):
             raise errors.UsageError(f"{name[:80]!r} cannot be a client's name: up to 63 letters, digits and . _ @ -")
         if not 60 <= seconds <= MAX_CERTIFICATE_S:
@@ -121,11 +140,22 @@ class Logins:
             raise errors.UsageError(f"invalid certificate request: {error}") from None
         now = datetime.datetime.now(datetime.UTC)
         end = now + datetime.timedelta(seconds=seconds)
-        certificate, ca = self.identity.issue_client(key, name, role, now, end)
+        certificate, ca = self.identity.issue_client(key, name, limit or role, now, end)
         id = certificates.read_pem(certificate).id
         until = end.isoformat("T", "seconds")
-        log.info("granted a certificate", extra={"client": name, "role": role, "id": id, "until": until})
-        return Signed(id, name, role, int(end.timestamp()), certificate.decode("ascii"), ca.decode("ascii"))
+        log.info("granted a certificate", extra={"client": name, "role": str(limit or role), "id": id, "until": until})
+        return Signed(id, name, role, int(end.timestamp()), certificate.decode(), ca.decode(), *limit or Limit())
+
+
+def _check_grantable(caller: PeerIdentity, wanted: str | Limit) -> None:
+    """Raise Forbidden for a token that could do more than its maker. Writing within a limit includes removing."""
+    if isinstance(wanted, str):
+        if ROLES[wanted] & ~caller.rights:
+            raise errors.Forbidden(f"you have fewer rights than the role {wanted}, and cannot grant it")
+    elif caller.limit and not caller.limit.includes(wanted):
+        raise errors.Forbidden(f"you may only {caller.limit}, and cannot grant more")
+    elif not caller.limit and wanted.write and Right.ADMINISTER not in caller.rights:
+        raise errors.Forbidden("a token that may write a prefix may also remove there, which you may not")
 
 
 def _shared_id(session: Session, subject: str) -> bytes | None:

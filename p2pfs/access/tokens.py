@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.protocol.limits import LIMITED, Limit
 
 PREFIX = "p2pfs-token-"
 KEY_CONTEXT = b"p2pfs token for HTTP, version 1"
@@ -20,12 +21,12 @@ VERSION, LOGIN_VERSION = 1, 2
 """A login is a token with LOGIN_NONCE_BYTES after its ID, so that it can end apart from the token."""
 LOGIN_NONCE_BYTES = 10
 ID_BYTES = 20
-_ROLES = ("read", "store", "admin")
-"""A token stores an index into this tuple, so new roles go at the end."""
+_ROLES = ("read", "store", "admin", LIMITED)
+"""A token stores an index into this tuple, so new roles go at the end. A node refuses an index that it lacks."""
 _EXPIRES_BYTES = 5
 _MAC_BYTES = 16
 _FIXED_BYTES = 2 + _EXPIRES_BYTES + ID_BYTES
-_TOKEN_PATTERN = re.compile(re.escape(PREFIX) + "[a-z2-7]{69,290}")
+_TOKEN_PATTERN = re.compile(re.escape(PREFIX) + "[a-z2-7]{69,1730}")
 """Up to version 0.5 there was no name, so those nodes refuse all but the shortest."""
 
 
@@ -37,12 +38,15 @@ class Token(NamedTuple):
     expires: int
     """Unix time in seconds."""
     user: str = ""
+    limit: Limit | None = None
+    """It is stored in the place of `user`."""
 
 
-def issue(key: bytes, role: str, expires: int, id_bytes: bytes, user: str = "") -> tuple[str, Token]:
+def issue(key: bytes, role: str | Limit, expires: int, id_bytes: bytes, user: str = "") -> tuple[str, Token]:
     """Return a new token's text and claims. `id_bytes` has ID_BYTES bytes, and `user` up to 128."""
-    body = bytes([VERSION, _ROLES.index(role)]) + expires.to_bytes(_EXPIRES_BYTES, "big") + id_bytes + user.encode()
-    return PREFIX + _base32(body + _mac(key, body)), Token(_base32(id_bytes), role, expires, user)
+    name, tail = (role, user) if isinstance(role, str) else (LIMITED, " ".join(role.words()))
+    body = bytes([VERSION, _ROLES.index(name)]) + expires.to_bytes(_EXPIRES_BYTES, "big") + id_bytes + tail.encode()
+    return PREFIX + _base32(body + _mac(key, body)), _claims(body)
 
 
 def is_signed_by(key: bytes, text: str) -> bool:
@@ -72,14 +76,16 @@ def verify(keys: Iterable[bytes], text: str, now: float) -> Token:
         raise errors.IdentityRefused(
             "the token is from another cluster, or its secret is no longer accepted; p2pfs-cli token makes a new one"
         )
-    token = Token(
-        _base32(body[2 + _EXPIRES_BYTES : _FIXED_BYTES]), _ROLES[body[1]],
-        int.from_bytes(body[2 : 2 + _EXPIRES_BYTES], "big"),
-        body[_FIXED_BYTES + LOGIN_NONCE_BYTES * (body[0] == LOGIN_VERSION) :].decode(),
-    )
-    if token.expires <= now:
+    if (token := _claims(body)).expires <= now:
         raise errors.IdentityRefused("the token has expired; p2pfs-cli token makes another one")
     return token
+
+
+def _claims(body: bytes) -> Token:
+    id, role = _base32(body[2 + _EXPIRES_BYTES : _FIXED_BYTES]), _ROLES[body[1]]
+    token = Token(id, role, int.from_bytes(body[2 : 2 + _EXPIRES_BYTES], "big"))
+    tail = body[_FIXED_BYTES + LOGIN_NONCE_BYTES * (body[0] == LOGIN_VERSION) :].decode()
+    return token._replace(limit=Limit.from_words(tail.split())) if role == LIMITED else token._replace(user=tail)
 
 
 def id_bytes(id: str) -> bytes:

@@ -6,11 +6,12 @@ from typing import Annotated, Any, NamedTuple
 
 from p2pfs.formats.json_records import NOT_EMPTY, at_most
 from p2pfs.protocol.arguments import Word
-from p2pfs.protocol.rights import CERTIFICATE_ROLES, KEY_ROLES, MEMBER, Right, check_role
+from p2pfs.protocol.limits import LIMITED, Limit
+from p2pfs.protocol.rights import CERTIFICATE_ROLES, KEY_ROLES, MEMBER, ROLES, Right, check_role
 from p2pfs.protocol.verbs import MAX_MESSAGE, NOTHING, Verb
 
-_Role = Annotated[str, check_role]
-_CertificateRole = Annotated[str, partial(check_role, roles=CERTIFICATE_ROLES)]
+_Role = Annotated[str, partial(check_role, roles=(*ROLES, LIMITED))]
+_CertificateRole = Annotated[str, partial(check_role, roles=(*CERTIFICATE_ROLES, LIMITED))]
 _KeyRole = Annotated[str, partial(check_role, roles=KEY_ROLES)]
 
 
@@ -117,6 +118,9 @@ class TokenRequest(NamedTuple):
     user: str = ""
     subject: str = ""
     """With `user`, the person whom a provider has logged in."""
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    """The prefixes of the role `limited`. Without any, they are the caller's own."""
 
 
 class AccessToken(NamedTuple):
@@ -135,6 +139,9 @@ class AccessToken(NamedTuple):
     """Why the node's HTTP gateway is not running."""
     ca: str = ""
     """The authorities that its clients must trust (PEM), if it makes its own certificates."""
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    """The prefixes of the role `limited`."""
 
 
 class ByToken(NamedTuple):
@@ -155,6 +162,7 @@ class VerifiedToken(NamedTuple):
     doubt: str
     """Why the node may have missed its end, if it may."""
     cookie: str
+    limit: Limit | None = None
 
 
 class GrantRequest(NamedTuple):
@@ -165,6 +173,8 @@ class GrantRequest(NamedTuple):
     seconds: int
     request: str
     """In PEM format."""
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
 
 
 class Signed(NamedTuple):
@@ -177,6 +187,8 @@ class Signed(NamedTuple):
     certificate: str
     """In PEM format, as is `ca`."""
     ca: str
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
 
 
 class InviteRequest(NamedTuple):
@@ -241,6 +253,8 @@ KEYSECRET = Verb("KEYSECRET", SecretRequest, KeySecret, Right.ADMINISTER | Right
 TOKEN = Verb("TOKEN", TokenRequest, AccessToken, Right.READ, MAX_MESSAGE)
 VERIFYTOKEN = Verb("VERIFYTOKEN", ByToken, VerifiedToken, Right.READ | Right.LOCAL, MAX_MESSAGE)
 LOGOUT = Verb("LOGOUT", ByToken, NOTHING, Right.READ | Right.LOCAL, MAX_MESSAGE)
+LIMIT = Verb("LIMIT", Limit, NOTHING, Right.ADMINISTER | Right.LOCAL, MAX_MESSAGE)
+"""Gives up the connection's role for a limit, for good. A gateway then uses it for the holders of such tokens."""
 GRANT = Verb("GRANT", GrantRequest, Signed, Right.ADMINISTER, MAX_MESSAGE)
 INVITE = Verb("INVITE", InviteRequest, Invited, Right.ADMINISTER, MAX_MESSAGE)
 JOIN = Verb("JOIN", JoinRequest, JoinResponse, Right.JOIN)

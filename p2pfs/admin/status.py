@@ -45,6 +45,7 @@ from p2pfs.mirror.node_services import MirrorSite
 from p2pfs.mirror.report import mirror_states, mirrored_by
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
+from p2pfs.protocol.rights import Right
 from p2pfs.repair.audit.audit import Audit
 from p2pfs.repair.audit.audit_counts import DEGRADED, HEALTHY, UNKNOWN
 from p2pfs.repair.scrub.scrub import Scrub
@@ -129,10 +130,13 @@ class StatusHandlers:
         )
         return HealthReport(self.health.node_health(), repair)
 
-    @handles(PEERS)
+    @handles(PEERS, admits_limited=True)
     def peers(self, session: Session, request: None) -> None:
-        """Send a row for each member, sorted by name."""
-        send_rows(session, self._peer_rows())
+        """Send a row for each member, sorted by name. Their space would tell a limited caller what others store."""
+        rows = self._peer_rows()
+        if Right.READ not in session.peer.rights:
+            rows = (it._replace(used=None, free=None) for it in rows)
+        send_rows(session, rows)
 
     @handles(STATUS)
     def status(self, session: Session, request: None) -> Status:

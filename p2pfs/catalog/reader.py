@@ -197,6 +197,13 @@ class CatalogReader:
         """Return all live pins of a root, newest first."""
         return self._select("cid = ? AND NOT removed ORDER BY stamp DESC, name", cid.encode())
 
+    def is_root(self, cid: CID, removed_since_ms: int | None = None) -> bool:
+        """Return whether a live pin has this root, or with `removed_since_ms` one that was removed since then."""
+        where, args = "NOT removed", tuple[int, ...]()
+        if removed_since_ms is not None:
+            where, args = "removed AND (stamp >= ? OR expires >= ?)", (stamp_of(removed_since_ms), removed_since_ms)
+        return bool(self._select(f"cid = ? AND {where} LIMIT 1", cid.encode(), *args))
+
     def find_sha256(self, digest: str) -> Pin | None:
         """Return the newest live pin of a file whose content has this SHA-256 (lowercase hex)."""
         where = "sha256 = ? AND sha256 IS NOT NULL AND NOT removed ORDER BY stamp DESC LIMIT 1"
@@ -420,7 +427,7 @@ class PinSearch(CatalogReader):
         where = f"cid BETWEEN ? AND ? AND {_STATES[removed]} AND {_NO_OBJECT}"
         if endings:
             where = f"substr(cid, -{ENDING_BYTES}) IN ({', '.join('?' * len(endings))}) AND {where}"
-        table = "pins INDEXED BY sqlite_autoindex_pins_1"
+        table = "main.pins INDEXED BY sqlite_autoindex_pins_1"
         with self._errors():
             last = self._db.execute(
                 f"SELECT cid FROM {table} WHERE cid BETWEEN ? AND ? ORDER BY cid LIMIT 1 OFFSET ?", (low, high, count)

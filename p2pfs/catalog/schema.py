@@ -145,7 +145,7 @@ def _hidden_by(index: str) -> str:
     columns, condition = _INDEXES[index]
     same = " AND ".join(f"entry.{column} = row.{column}" for column in ("cid", "name", *columns))
     return (
-        f"({condition.format('row')} AND NOT EXISTS (SELECT 1 FROM pins AS entry INDEXED BY {index} "
+        f"({condition.format('row')} AND NOT EXISTS (SELECT 1 FROM main.pins AS entry INDEXED BY {index} "
         f"WHERE {same} AND {condition.format('entry')}))"
     )
 

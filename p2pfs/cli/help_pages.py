@@ -141,7 +141,9 @@ EXAMPLES = {
   p2pfs-cli recovery-kit --passphrase nas.kit         then keep the file on another machine
 """,
     "grant": """\
-  p2pfs-cli grant --role=store -o alice alice         let alice store from her own machine
+  p2pfs-cli grant --write=nlp/ --read=datasets/ -o alice alice
+                                                      give alice a project, and data to read
+  p2pfs-cli grant --write='*' -o laptop laptop        store and remove everywhere, but not administer
 """,
     "https": """\
   p2pfs-cli https ca                                  save it for browsers and other clients
@@ -157,6 +159,7 @@ EXAMPLES = {
 """,
     "token": """\
   p2pfs-cli token --role=read --expires=7d
+  p2pfs-cli token --write=nlp/runs/
 """,
     "web": """\
   xdg-open "$(p2pfs-cli web --role=read)"

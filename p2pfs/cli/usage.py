@@ -76,10 +76,11 @@ Usage:
   p2pfs-cli [options] disk recover [--] PATH...
   p2pfs-cli [options] disk upgrade
   p2pfs-cli [options] recovery-kit [--passphrase] [--] FILE
-  p2pfs-cli [options] grant --role=ROLE [--expires=TIME] --output=DIR [--] NAME
+  p2pfs-cli [options] grant [--role=ROLE] [--read=PREFIX]... [--write=PREFIX]... [--expires=TIME]
+            --output=DIR [--] NAME
   p2pfs-cli [options] invite [--expires=TIME] [--once]
-  p2pfs-cli [options] token --role=ROLE [--expires=TIME]
-  p2pfs-cli [options] web [--role=ROLE] [--expires=TIME]
+  p2pfs-cli [options] token [--role=ROLE] [--read=PREFIX]... [--write=PREFIX]... [--expires=TIME]
+  p2pfs-cli [options] web [--role=ROLE] [--read=PREFIX]... [--write=PREFIX]... [--expires=TIME]
   p2pfs-cli [options] https ca
   p2pfs-cli [options] https on
   p2pfs-cli [options] snapshot [--] BUCKET
@@ -341,6 +342,9 @@ Options of some verbs:
                      admin: everything, including removing pins. Access keys default to store, and can be
                      backup: read and add S3 objects, but not delete or overwrite them; or restic: also remove
                      restic's locks. A certificate can be mirror: only copy everything as it is stored
+  --read=PREFIX      in place of a role: may read the pins in this folder of names, such as datasets/, and sees
+                     no others; repeatable; '*' is everything
+  --write=PREFIX     like --read, and may also store, remove, restore and share there
   --bucket=BUCKET    restrict the access key to this bucket, or to several: photos,backups
   --prefix=PREFIX    restrict the access key to this folder in each of its buckets, such as loki/
   --profile=NAME     the section of an AWS credentials file that has several keys, a user in a CSV file,

@@ -56,6 +56,9 @@ class Granted(NamedTuple):
     """Unix time in seconds."""
     path: str
     """The directory with the key and certificate."""
+    read: tuple[str, ...] = ()
+    write: tuple[str, ...] = ()
+    """The prefixes of the role `limited`."""
 
 
 class BucketQuota(NamedTuple):

@@ -12,7 +12,7 @@ from p2pfs.client.rpc.deadline import Deadline
 lazy from p2pfs.net import certificates
 
 
-def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, folder: str) -> Granted:
+def grant(calls: Calls, deadline: Deadline, wanted: GrantRequest, folder: str) -> Granted:
     """Create a private `folder` with ca.pem, cert.pem and key.pem. On failure it is removed again.
 
     Raises Refused if it exists, NotFound if its parent does not, and the errors of GRANT.
@@ -24,7 +24,7 @@ def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, 
     try:
         key = certificates.new_key()
         request = certificates.make_csr(certificates.load_key(key)).decode("ascii")
-        signed = calls.call(deadline, GRANT, GrantRequest(name, role, seconds, request))
+        signed = calls.call(deadline, GRANT, wanted._replace(request=request))
         with local_errors(folder):
             _write(os.path.join(folder, "key.pem"), key)
             _write(os.path.join(folder, "cert.pem"), signed.certificate.encode("ascii", "replace"))
@@ -32,7 +32,7 @@ def grant(calls: Calls, deadline: Deadline, name: str, role: str, seconds: int, 
     except BaseException:
         shutil.rmtree(folder, ignore_errors=True)
         raise
-    return Granted(signed.id, signed.name, signed.role, signed.expires, folder)
+    return Granted(signed.id, signed.name, signed.role, signed.expires, folder, signed.read, signed.write)
 
 
 def _write(path: str, data: bytes) -> None:

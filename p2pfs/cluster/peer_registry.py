@@ -70,7 +70,7 @@ class Peers:
         connection.close()
         return response
 
-    @handles(HELLO)
+    @handles(HELLO, admits_limited=True)
     def _answer_hello(self, session: Session, greeting: Greeting) -> Hello:
         """Check that the caller speaks our protocol version and that its ID matches its certificate."""
         if greeting.version != wire.VERSION:

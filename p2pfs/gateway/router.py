@@ -4,6 +4,7 @@ A request for popular content then only has to send the body. Range requests and
 """
 
 import contextlib
+import functools
 import logging
 import math
 import time
@@ -41,6 +42,8 @@ log = logging.getLogger(__name__)
 CACHE_TTL_S = MAX_STALE_S / 2
 """This is half of the staleness limit, because the handler's cached data may use up the other half."""
 REFRESH_AFTER_S = 0.8 * CACHE_TTL_S
+MAX_LIMITS = 64
+"""The clients of so many limits are kept between requests."""
 MAX_CACHE_BYTES = 4 * 1024 * 1024
 ENTRY_OVERHEAD_BYTES = 2048
 """The memory overhead of an entry, in addition to its key."""
@@ -91,6 +94,7 @@ class Router:
 
     def __init__(self, node: NodeClient, mounts: tuple[Mount, ...] = MOUNTS) -> None:
         self._node = node
+        self._limited_node = functools.lru_cache(MAX_LIMITS)(lambda limit: node.limited_to(limit))
         self._mounts = mounts
         self._cache = ResponseCache()
 
@@ -107,7 +111,8 @@ class Router:
             return CallerNode(self._node, request, principal, checks)
         if principal.is_anonymous:
             return GuardedNode(self._node, request)
-        return CallerNode(self._node, request, principal, AllowAll())
+        node = self._limited_node(principal.limit) if principal.limit else self._node
+        return CallerNode(node, request, principal, AllowAll())
 
     def __call__(self, environ: WSGIEnvironment, start_response: Callable[..., Any]) -> Iterable[bytes]:
         """Handle one request, from the response cache if possible."""
@@ -199,6 +204,7 @@ class ResponseCache:
         if (
             type(content) is RangeBody and response.status_code == 200 and ctx.request.method == "GET"
             and "immutable" in headers.get("Cache-Control", "") and headers.get("Vary") == "Accept"
+            and not ctx.principal.limit
         ):
             key = _cache_key(ctx)
             entry = CachedResponse(

@@ -22,7 +22,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from p2pfs import errors
 from p2pfs.protocol import rights
+from p2pfs.protocol.limits import Limit
 from p2pfs.protocol.rights import Right
 
 Key = Ed25519PrivateKey
@@ -158,12 +160,26 @@ def issue(authority: Authority, key: Key, common_name: str, now: datetime.dateti
 
 
 def issue_client(
-    authority: Authority, key: PublicKey, name: str, role: str, now: datetime.datetime, end: datetime.datetime
+    authority: Authority, key: PublicKey, name: str, role: str | Limit, now: datetime.datetime, end: datetime.datetime
 ) -> bytes:
     """Issue a client certificate (PEM), valid from a day before `now`. TLS rejects it as a server certificate."""
-    unit = x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, rights.ROLE_PREFIX + role)
-    subject = _name(rights.CLIENT, unit, x509.NameAttribute(NameOID.USER_ID, name))
+    units = (x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, it) for it in units_for(role))
+    subject = _name(rights.CLIENT, *units, x509.NameAttribute(NameOID.USER_ID, name))
     return _issue(authority, key, subject, [ExtendedKeyUsageOID.CLIENT_AUTH], now, end)
+
+
+def units_for(role: str | Limit) -> list[str]:
+    """Return a client's organizational units. To 0.9.0, those of a limit are unknown roles, which have no rights."""
+    return [rights.ROLE_PREFIX + it for it in ([role] if isinstance(role, str) else role.words())]
+
+
+def _limit_in(units: list[str]) -> Limit | None:
+    """Return the limit that units give. With a role beside it, or a fault in it, the client has neither."""
+    roles = [it for it in units if rights.names_role(it)]
+    try:
+        return Limit.from_words([it.removeprefix(rights.ROLE_PREFIX) for it in roles]) if roles else None
+    except errors.UsageError:
+        return None
 
 
 def _issue(
@@ -221,6 +237,7 @@ class CertInfo(NamedTuple):
     """The name of the issuing CA (RFC 4514)."""
     expires: float
     """The certificate's expiry as Unix time."""
+    limit: Limit | None = None
 
 
 def read(der: bytes) -> CertInfo:
@@ -239,11 +256,12 @@ def read(der: bytes) -> CertInfo:
     except _PARSE_ERRORS as error:
         raise ValueError(f"unknown version, key type or name type: {str(error)[:80]}") from None
     names = _values(subject, NameOID.COMMON_NAME)
-    allowed = rights.for_subject(names, _values(subject, NameOID.ORGANIZATIONAL_UNIT_NAME))
+    limit = _limit_in(units := _values(subject, NameOID.ORGANIZATIONAL_UNIT_NAME))
+    allowed = rights.for_subject(names, units) if limit is None else limit.rights
     if allowed is None and not allows_server_auth:
         allowed = rights.ROLES["read"]
     own_names = names if allowed is None else _values(subject, NameOID.USER_ID)
-    return CertInfo(node_id_of(public), "".join(own_names[:1]), allowed, issuer, expires)
+    return CertInfo(node_id_of(public), "".join(own_names[:1]), allowed, issuer, expires, limit)
 
 
 def _allows_server_auth(certificate: x509.Certificate) -> bool:

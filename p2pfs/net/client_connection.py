@@ -8,6 +8,7 @@ from typing import Any
 lazy import ssl
 
 from p2pfs import errors
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.net import dns
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.timeouts import PollPeer, TimeLimits, no_poll
@@ -31,6 +32,8 @@ class Connection:
         """A streaming response has not been read to its end, so the next read would return the rest of it."""
         self.has_current_verbs = False
         """Its response to HELLO has shown that the peer is newer than 0.9.0. Otherwise former names are sent."""
+        self.on_root: Callable[[CID], None] | None = None
+        """Takes the roots that a node names to a limited client."""
 
     @property
     def parts(self) -> tuple[Stream, ssl.SSLSocket | None]:
@@ -153,7 +156,7 @@ class Connection:
 
     def _final_reply(self, name: str, first_byte_s: float | None, max_body: int = wire.MAX_BLOCK) -> wire.Reply:
         wait_s = _response_timeout_s(name, self._stream.limits) if first_byte_s is None else first_byte_s
-        reply = _read_reply(self._stream, wait_s, max_body)
+        reply = _read_reply(self._stream, self.on_root, wait_s, max_body)
         if not reply.is_last:
             raise errors.ProtocolError(f"{self._stream.peer_name} unexpectedly answered {name} in parts")
         return reply
@@ -213,7 +216,7 @@ class ResponseStream(Iterator[bytes]):
     def _read_line(self) -> None:
         limits = self._stream.limits
         wait_s = limits.part_s if self._has_started else _response_timeout_s(self._verb.name, limits)
-        reply = _read_reply(self._stream, wait_s)
+        reply = _read_reply(self._stream, self._connection.on_root, wait_s)
         self._has_started = True
         if reply.is_last:
             self.result = self._stream.read_body(reply.length)
@@ -272,8 +275,11 @@ def _response_timeout_s(name: str, limits: TimeLimits) -> float:
     return limits.control_answer_s if wire.VERBS[name].is_control else limits.bulk_answer_s
 
 
-def _read_reply(stream: Stream, first_byte_s: float, max_body: int = wire.MAX_BLOCK) -> wire.Reply:
-    line = stream.read_line(first_byte_s, is_response=True)
+def _read_reply(
+    stream: Stream, on_root: Callable[[CID], None] | None, first_byte_s: float, max_body: int = wire.MAX_BLOCK
+) -> wire.Reply:
+    while (line := stream.read_line(first_byte_s, is_response=True)).startswith(wire.ROOT) and on_root:
+        on_root(wire.parse_root(line))
     if not line:
         raise errors.Unreachable(f"{stream.peer_name} closed the connection instead of answering")
     return wire.parse_reply(line, max_body)

@@ -4,14 +4,16 @@ import functools
 import inspect
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from p2pfs import errors, metrics
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.net import connection_limits
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.protocol import wire
+from p2pfs.protocol.limits import UNLIMITED, Limit
 from p2pfs.protocol.rights import ROLES, Right
 from p2pfs.protocol.verbs import NOTHING, AnyVerb, Verb
 from p2pfs.protocol.wire import Line
@@ -42,6 +44,7 @@ class Session:
         """The unsent length of a body whose line was sent. Nothing else can be sent before it."""
         self._line = b""
         """What is unsent of that line."""
+        self._last_root: CID | None = None
         self.traffic = metrics.RequestStats()
         """The traffic counters for this request."""
 
@@ -56,9 +59,20 @@ class Session:
         assert self.peer.id is not None, "the rights were checked earlier"
         return self.peer.id
 
+    @property
+    def limit(self) -> Limit:
+        """The names on which the caller may work."""
+        return self.peer.limit or UNLIMITED
+
     def rights_as(self, role: str | None) -> Right:
-        """Return the caller's rights, limited to the role of the user for whom it acts."""
-        return self.peer.rights & ROLES[role or "admin"]
+        """Return the caller's rights to the names that it may write, within the role of the user for whom it acts."""
+        return (ROLES["admin"] if self.peer.limit else self.peer.rights) & ROLES[role or "admin"]
+
+    def name_root(self, root: CID) -> None:
+        """Tell a limited caller the root of what it reads, unless other greenlets may be sending."""
+        if root != self._last_root and self.progress is object and not (self.has_replied or self.owed_bytes):
+            self._last_root = root
+            self._stream.send(wire.format_root(root))
 
     def check_awaited(self) -> None:
         """Raise Interrupted if a remote client has reset the connection. Call it before a commit.
@@ -197,11 +211,14 @@ type Method[Owner, Request, Response] = Callable[[Owner, Session, Request], Resp
 
 
 def handles[Owner, Request, Response](
-    *verbs: Verb[Request, Response],
+    *verbs: Verb[Request, Response], admits_limited: bool = False,
 ) -> Callable[[Method[Owner, Request, Response]], Method[Owner, Request, Response]]:
-    """Mark a method as the handler of a verb, for `handlers_of`. It takes the request, and returns the response."""
+    """Mark a method as the handler of a verb, for `handlers_of`. It takes the request, and returns the response.
+
+    One that `admits_limited` also serves limited callers, who lack the verb's rights. It must keep to `Session.limit`.
+    """
     def mark(method: Method[Owner, Request, Response]) -> Method[Owner, Request, Response]:
-        vars(method)["verbs"] = verbs
+        vars(method).update(verbs=verbs, admits_limited=admits_limited)
         return method
 
     return mark
@@ -209,11 +226,29 @@ def handles[Owner, Request, Response](
 
 def handlers_of(*owners: object) -> dict[str, Handler]:
     """Return the marked methods of these objects, by the name of their verb."""
+    return _by_verb((method, getattr(owner, name)) for owner in owners for name, method in _methods(owner))
+
+
+def limited_handlers_of(narrowed: Callable[[Any, Session, Limit], object], *owners: object) -> dict[str, Handler]:
+    """Like `handlers_of`, for those that admit limited callers. Each runs on what `narrowed` makes of its owner."""
+    def call(owner: object, name: str, session: Session, request: object) -> object:
+        return getattr(narrowed(owner, session, session.limit), name)(session, request)
+
+    return _by_verb(
+        (method, functools.partial(call, owner, name))
+        for owner in owners for name, method in _methods(owner) if vars(method).get("admits_limited")
+    )
+
+
+def _methods(owner: object) -> list[tuple[str, Any]]:
+    return inspect.getmembers(type(owner), inspect.isfunction)
+
+
+def _by_verb(methods: Iterable[tuple[object, Callable[[Session, Any], object]]]) -> dict[str, Handler]:
     actions: dict[str, _Actions] = {}
-    for owner in owners:
-        for name, method in inspect.getmembers(type(owner), inspect.isfunction):
-            for verb in vars(method).get("verbs", ()):
-                actions.setdefault(verb.name, {})[verb.action] = verb, getattr(owner, name)
+    for method, call in methods:
+        for verb in vars(method).get("verbs", ()):
+            actions.setdefault(verb.name, {})[verb.action] = verb, call
     return {name: functools.partial(_serve, it) for name, it in actions.items()}
 
 

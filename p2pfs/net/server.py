@@ -27,6 +27,7 @@ from p2pfs.net.timeouts import TimeLimits
 from p2pfs.net.tls import PeerFilter, PeerIdentity
 from p2pfs.protocol import rights, wire
 from p2pfs.protocol.rights import Right
+from p2pfs.protocol.verbs import AnyVerb
 from p2pfs.protocol.wire import Line
 
 RESPONSE_WEIGHT = 1 / 4
@@ -58,9 +59,13 @@ Context = Callable[[], ssl.SSLContext]
 class Dispatcher:
     """Dispatches the requests of all connections."""
 
-    def __init__(self, handlers: Mapping[str, Handler], limiter: ConnectionLimiter, limits: TimeLimits) -> None:
-        """`handlers` maps verb names to handlers."""
+    def __init__(
+        self, handlers: Mapping[str, Handler], limited_handlers: Mapping[str, Handler], limiter: ConnectionLimiter,
+        limits: TimeLimits,
+    ) -> None:
+        """Both map verb names to handlers."""
         self._handlers = handlers
+        self._limited_handlers = limited_handlers
         self._limiter = limiter
         self._limits = limits
 
@@ -78,8 +83,7 @@ class Dispatcher:
             verb = line.verb.name
             session.traffic = metrics.traffic(session.peer.kind, verb)
             session.unread_bytes = line.length
-            _check_caller(session, line)
-            self._handle(session, line)
+            self._handle(session, line, self._authorized_handler(session.peer, line.verb))
             if not session.has_replied:
                 raise RuntimeError(f"the handler of {verb} sent no response")
             return not (session.unread_bytes or session.owed_bytes)
@@ -112,25 +116,28 @@ class Dispatcher:
         stream.skip(session.unread_bytes)
         return True
 
-    def _handle(self, session: Session, line: Line) -> None:
+    def _handle(self, session: Session, line: Line, handler: Handler) -> None:
         """Call the request's handler, after a delay if the member has exceeded its message rate."""
         peer, (kind, factor) = session.peer, line.verb.budget
         weight = line.verb.weight if peer.kind == "member" else 0.0
         size = connection_limits.REQUEST_COST_BYTES + weight * line.length
         if weight and (wait_s := self._limiter.charge(peer, kind, size / factor)) > 0:
             time.sleep(wait_s)
-        self._handlers[line.verb.name](session, line)
+        handler(session, line)
         if weight:
             self._limiter.charge(peer, kind, RESPONSE_WEIGHT * session.sent_bytes / factor)
 
-
-def _check_caller(session: Session, line: Line) -> None:
-    # TLS checked the expiry only during the handshake, and a busy connection can stay open indefinitely.
-    if time.time() > session.peer.expires:
-        raise errors.IdentityRefused("the certificate has expired since the connection began")
-    reason = rights.denial_reason(line.verb.needs, session.peer.rights)
-    if reason is not None:
-        raise errors.Forbidden(f"{line.verb.name} {reason}")
+    def _authorized_handler(self, peer: PeerIdentity, verb: AnyVerb) -> Handler:
+        # TLS checked the expiry only during the handshake, and a busy connection can stay open indefinitely.
+        if time.time() > peer.expires:
+            raise errors.IdentityRefused("the certificate has expired since the connection began")
+        if (reason := rights.denial_reason(verb.needs, peer.rights)) is None:
+            return self._handlers[verb.name]
+        if peer.limit and (reason := rights.denial_reason(verb.needs, peer.rights | rights.ROLES["admin"])) is None:
+            if verb.name in self._limited_handlers:
+                return self._limited_handlers[verb.name]
+            reason = f"needs a role; you may only {peer.limit}"
+        raise errors.Forbidden(f"{verb.name} {reason}")
 
 
 def control_slots(max_connections: int) -> int:
@@ -175,7 +182,9 @@ class Server:
         self._sessions: dict[Session, Stream] = {}
         self.handlers: dict[str, Handler] = {}
         """The handlers, by verb."""
-        self._dispatcher = Dispatcher(self.handlers, self._limiter, self._limits)
+        self.limited_handlers: dict[str, Handler] = {}
+        """Those for a limited caller who lacks the rights of a verb. Any other verb is refused."""
+        self._dispatcher = Dispatcher(self.handlers, self.limited_handlers, self._limiter, self._limits)
         self._is_draining = False
         self._control_role: Callable[[], str] = lambda: "read"
         self.accept_error = ""

@@ -25,6 +25,7 @@ from p2pfs.base.secret_permissions import require_private
 from p2pfs.net.pem import checked, in_memory, load_chain
 from p2pfs.net.tls_sockets import isolated
 from p2pfs.protocol import invitation, rights
+from p2pfs.protocol.limits import Limit
 from p2pfs.protocol.rights import Right
 lazy from p2pfs.net import certificates
 
@@ -57,6 +58,8 @@ class PeerIdentity(NamedTuple):
     """The expiry of its certificate, as Unix time."""
     name: str = ""
     """The name in a client's certificate."""
+    limit: Limit | None = None
+    """The names on which it may work beyond its `rights`."""
 
 
 PeerFilter = Callable[[PeerIdentity], "str | None"]
@@ -298,4 +301,4 @@ def identify_peer(tls_sock: ssl.SSLSocket) -> PeerIdentity:
         )
     if cert.rights is None:
         return PeerIdentity(cert.id, "member", address, rights.MEMBER_RIGHTS, cert.issuer, cert.expires)
-    return PeerIdentity(cert.id, "client", address, cert.rights, cert.issuer, cert.expires, cert.name)
+    return PeerIdentity(cert.id, "client", address, cert.rights, cert.issuer, cert.expires, cert.name, cert.limit)

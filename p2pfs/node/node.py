@@ -46,7 +46,7 @@ from p2pfs.metadata_copy.rollback_guard import RollbackGuard
 from p2pfs.metadata_copy.settings_file import save_settings
 from p2pfs.metadata_copy.worker import MetadataCopyWorker
 from p2pfs.net.bulk_tls import BodyThreads
-from p2pfs.net.handler_session import Handler, handlers_of
+from p2pfs.net.handler_session import Handler, handlers_of, limited_handlers_of
 from p2pfs.net.server import Server
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.node.certificate_watcher import CertificateWatcher
@@ -290,14 +290,18 @@ class Node:
         workers = [it for it in reversed(self._components) if isinstance(it, Worker)]
         self.subjects.workers += with_parts(workers)
         # No start yields until the gateways', so neither a request nor a loop runs before all workers have their state.
-        self._server.start(self._handlers())
+        self._start_server(self._server)
         for worker in workers:
             worker.start()
 
-    def _handlers(self) -> dict[str, Handler]:
+    def _start_server(self, server: Server) -> None:
+        owners = *self.engine.handlers, *self.subjects.handlers
+        server.limited_handlers.update(self._wrapped(limited_handlers_of(self.subjects.limiter.narrowed, *owners)))
+        server.start(self._wrapped(handlers_of(*owners)))
+
+    def _wrapped(self, handlers: dict[str, Handler]) -> dict[str, Handler]:
         cluster = self.engine.cluster
-        handlers = handlers_of(*self.engine.handlers, *self.subjects.handlers)
-        handlers |= {name: self.subjects.transfers.track(handlers[name]) for name in CLIENT_VERBS}
+        handlers |= {name: self.subjects.transfers.track(it) for name, it in handlers.items() if name in CLIENT_VERBS}
         handlers |= {name: naming_ref(it) for name, it in handlers.items() if "ref" in dict(VERBS[name].args[:1])}
         return refusing_older(handlers, cluster.peers.releases, cluster.membership.get)
 

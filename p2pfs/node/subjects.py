@@ -65,6 +65,7 @@ from p2pfs.pins.differences import DifferenceHandlers
 from p2pfs.pins.edit_pins import EditHandlers
 from p2pfs.pins.folder import FolderHandlers
 from p2pfs.pins.inform_holders import PinPublisher
+from p2pfs.pins.limited import Limiter
 from p2pfs.pins.link_object import LinkHandlers
 from p2pfs.pins.list_pins import ListHandlers
 from p2pfs.pins.read import ReadHandlers
@@ -153,6 +154,7 @@ class Subjects:
         resolver = Resolver(config, catalog, engine.anti_entropy, objects, engine.fetcher, stripes)
         publisher = PinPublisher(cluster, catalog, engine.anti_entropy, stripes, uploads)
         versions = Versions(config, local, cluster, clock, engine.anti_entropy, engine.fetcher, catalog, publisher)
+        self.limiter = limiter = Limiter(resolver, versions)
         self.handlers += [
             StoreHandlers(
                 config, cluster, objects, stripes, uploads, reader, disk_reports, catalog, streams, policies, versions
@@ -160,7 +162,7 @@ class Subjects:
             ReadHandlers(master_keys, stripes, reader, resolver, engine.small_reader, streams),
             DifferenceHandlers(config, local, stripes, reader, resolver, versions, streams),
             StatHandlers(engine.paced_buffers, objects, engine.fetcher, reader, catalog, resolver),
-            ListHandlers(config, engine.anti_entropy, engine.gc_roots, reader, catalog, versions),
+            ListHandlers(config, engine.anti_entropy, reader, catalog, versions),
             BrowseHandlers(engine.raft_node, stripes, catalog, versions),
             FolderHandlers(config, engine.anti_entropy, engine.raft_node, objects, master_keys, stripes, catalog),
             EditHandlers(
@@ -214,7 +216,7 @@ class Subjects:
             catalog, resolver,
         )
         self.handlers += [ShareHandlers(
-            config, identity, cluster, engine.gossip, clock, ledger, revoker, gateways, logins, targets
+            config, identity, cluster, engine.gossip, clock, ledger, revoker, gateways, logins, targets, limiter
         )]
 
         # conversion/

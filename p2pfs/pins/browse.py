@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import xxhash
 
+from p2pfs import errors
 from p2pfs.buckets.folder_scan import (
     LOOKUP_WORK,
     MAX_BATCH,
@@ -52,7 +53,7 @@ class BrowseHandlers:
     catalog: ReplicatedCatalog
     versions: Versions
 
-    @handles(BROWSE)
+    @handles(BROWSE, admits_limited=True)
     def browse(self, session: Session, request: BrowseRequest) -> BrowsedPage:
         """Return a page from this node's replica."""
         scan, bucket, state = request
@@ -60,11 +61,13 @@ class BrowseHandlers:
             return BrowsedPage([], None)  # every name is valid UTF-8
         if not bucket:
             return self._pins(state == "removed", scan)
+        if session.peer.limit:
+            raise errors.Forbidden("a limited token has no buckets")
         page = self.raft_node.read(lambda reader: _objects(reader, bucket, state, scan))
         self.stripes.loader.reads.note_rows(it.value for it in page.entries)
         return page
 
-    @handles(FIND_PIN)
+    @handles(FIND_PIN, admits_limited=True)
     def find_pin(self, session: Session, request: ExactPin) -> list[ListedPin]:
         """Look one pin up."""
         name, cid = request

@@ -24,6 +24,7 @@ from p2pfs.net.handler_session import Session, handles
 from p2pfs.net.pacing.sending import Chunks
 from p2pfs.pins import delta_verbs
 from p2pfs.pins.delta_verbs import Asked, Described, Missing, Previous, PreviousQuery
+from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.resolve_ref import Resolver
 from p2pfs.pins.versions import Versions, checked_name
 from p2pfs.transfers.streams import Streams
@@ -43,8 +44,9 @@ class DifferenceHandlers:
     resolver: Resolver
     versions: Versions
     streams: Streams
+    reach: Reach = EVERYWHERE
 
-    @handles(delta_verbs.PREVIOUS)
+    @handles(delta_verbs.PREVIOUS, admits_limited=True)
     def previous(self, session: Session, query: PreviousQuery) -> Previous:
         """Find the version that a store should be compared with. Only a `like` that is not there is an error."""
         if query.like is not None:
@@ -59,6 +61,8 @@ class DifferenceHandlers:
         storage = self.config().storage
         chunker = query.chunker or (pin and pin.chunker) or query.default_chunker or storage.chunker
         profile(chunker, hash := query.hash or storage.hash)
+        if cid is not None:
+            self.reach.follow_version(cid)
         return Previous(cid, chunker, hash)
 
     def _object(self, name: str) -> CID | None:
@@ -67,12 +71,13 @@ class DifferenceHandlers:
         except (errors.NotFound, errors.Encrypted, errors.Unavailable, errors.Unready):
             return None
 
-    @handles(delta_verbs.MISSING)
+    @handles(delta_verbs.MISSING, admits_limited=True)
     def missing(self, session: Session, asked: Asked) -> Missing:
         """Say which blocks can be neither read nor rebuilt. It promises nothing: only a store renews the others."""
-        missing = set[CID]()
         with keeping_alive(session):
-            for cids in map(list, batched([it for it in asked.cids if not it.is_identity], BATCH_SIZE)):
+            readable = self.reach.readable(asked.cids)
+            missing = set(asked.cids).difference(readable)  # whether or not someone else has stored them
+            for cids in map(list, batched([it for it in readable if not it.is_identity], BATCH_SIZE)):
                 try:
                     missing.update(
                         find_incomplete(self.stripes, cids) if asked.is_deep
@@ -82,7 +87,7 @@ class DifferenceHandlers:
                     missing.update(cids)
         return Missing([number for number, cid in enumerate(asked.cids) if cid in missing])
 
-    @handles(delta_verbs.CHUNKS)
+    @handles(delta_verbs.CHUNKS, admits_limited=True)
     def chunks(self, session: Session, request: Described) -> None:
         """Send the signatures of all ranges, in order."""
         if sum(len(file.ranges) for file in request.files) > delta.MAX_RANGES:
@@ -98,7 +103,7 @@ class DifferenceHandlers:
                         signatures = [self.local.run(signer.add, piece) for piece in pieces]
                     session.part(b"".join(signatures), signer.add(b"", is_last=last == stop))
 
-    @handles(delta_verbs.RANGES)
+    @handles(delta_verbs.RANGES, admits_limited=True)
     def ranges(self, session: Session, file: FileRanges) -> None:
         """Send a compressed frame for each MiB of the file that the ranges touch. Each leaf is read once."""
         if len(file.ranges) > delta.MAX_RANGES or file.size > delta.WINDOW_BYTES:

@@ -35,6 +35,7 @@ from p2pfs.local.gitignore import decode_path
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins.gateway_verbs import REPIN, UNPINS, ExactPin, RepinRequest, UnpinRequest
+from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.stat_and_list import content_size
 from p2pfs.pins.versions import Versions, checked_name
 from p2pfs.transfers.records import ingest_progress
@@ -58,15 +59,17 @@ class EditHandlers:
     reader: Reader
     catalog: ReplicatedCatalog
     versions: Versions
+    reach: Reach = EVERYWHERE
 
-    @handles(REPIN)
+    @handles(REPIN, admits_limited=True)
     def repin(self, session: Session, request: RepinRequest) -> ExactPin:
         """Give a name a new current version, or move its versions to another."""
         if [request.version, request.changes, request.to].count(None) != 2:
             raise errors.UsageError("REPIN requires either version, changes or to")
         if request.dry_run and request.to is None:
             raise errors.UsageError("only a rename has a dry run")
-        checked_name(request.name)
+        session.limit.require_write(checked_name(request.name))
+        session.limit.require_write(request.to or request.name)
         self.catalog.check_space()
         pin = self._add_version(session, request) if request.to is None else self._rename(session, request, request.to)
         return ExactPin(pin.name, pin.cid)
@@ -197,6 +200,7 @@ class EditHandlers:
         return Change(segments, None if cid is None else self._entry(cid))
 
     def _entry(self, cid: CID) -> DirEntry:
+        self.reach.require(cid)
         if branch.is_plain(cid):
             return DirEntry(b"", cid, self.reader.entry(cid).size or 0)
         block = self.fetcher.branch(cid)
@@ -218,12 +222,13 @@ class EditHandlers:
         ingest.flush()
         return edited.cid
 
-    @handles(UNPINS)
+    @handles(UNPINS, admits_limited=True)
     def unpin_exactly(self, session: Session, request: UnpinRequest) -> float:
         """Remove pins."""
         catalog = self.catalog
         pins: list[Pin] = []
         for name, cid in request.pins:
+            session.limit.require_write(name)
             if cid is not None:
                 pins += (it for it in catalog.run(catalog.catalog.find_cid, CID.parse(cid)) if it.name == name)
             elif name:

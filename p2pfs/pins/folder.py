@@ -34,7 +34,7 @@ class FolderHandlers:
     stripes: StripeStore
     catalog: ReplicatedCatalog
 
-    @handles(verbs.FOLDER)
+    @handles(verbs.FOLDER, admits_limited=True)
     def folder(self, session: Session, request: FolderRequest) -> FolderPage:
         """Return a page of a folder."""
         entries = (self._objects if request.bucket else self._pins)(request)

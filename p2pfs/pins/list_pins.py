@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain, pairwise
+from operator import attrgetter
 
 from p2pfs import errors
 from p2pfs.base import base64url
@@ -24,7 +25,7 @@ from p2pfs.pins import verbs
 from p2pfs.pins.verbs import MAX_PAGE, ByName, ListedPin, PageRequest, PinPage, Version
 from p2pfs.pins.versions import Versions
 from p2pfs.protocol import wire
-from p2pfs.repair.gc_roots import GcRoots
+from p2pfs.protocol.limits import Limit
 from p2pfs.transfers.streams import send_rows
 
 PAGE_BYTES = 1024 * 1024
@@ -62,12 +63,11 @@ class ListHandlers:
 
     config: Callable[[], Config]
     anti_entropy: AntiEntropy
-    gc_roots: GcRoots
     reader: Reader
     catalog: ReplicatedCatalog
     versions: Versions
 
-    @handles(verbs.PAGE)
+    @handles(verbs.PAGE, admits_limited=True)
     def page(self, session: Session, request: PageRequest) -> PinPage:
         """Return a page of pins, or of names."""
         if request.pattern is not None:
@@ -78,7 +78,7 @@ class ListHandlers:
             return PinPage(names=tuple(truncate_names(names)))
         rows = PageRows(request.limit)
         if request.removed and request.ref is not None:
-            last = self._fill(rows, self._to_restore(request.ref, after))
+            last = self._fill(rows, self._to_restore(request.ref, after, session.limit))
         elif request.name is None and (request.newest or request.removed or request.pattern is not None):
             last = self._scan(rows, request, after)
         else:
@@ -103,9 +103,9 @@ class ListHandlers:
             return run(catalog.named, request.name, after, count)
         return run(catalog.removed_since, self.versions.grace_start_ms(), after, count, request.name)
 
-    def _to_restore(self, ref: str, after: Pin | None) -> Iterator[Pin]:
+    def _to_restore(self, ref: str, after: Pin | None, limit: Limit) -> Iterator[Pin]:
         """Yield what RESTORE would bring back: nothing if the REF is pinned and has no removed version."""
-        for pin in self.versions.find_to_restore(ref):
+        for pin in limit.writable(self.versions.find_to_restore(ref), attrgetter("name")):
             if pin.removed and (after is None or _sort_key(pin) > _sort_key(after)):
                 yield pin
 
@@ -126,12 +126,17 @@ class ListHandlers:
             if last is None or time.monotonic() > deadline:
                 return last
 
-    @handles(verbs.PINS)
+    @handles(verbs.PINS, admits_limited=True)
     def pins(self, session: Session, request: None) -> None:
         """List all pins, newest first."""
-        send_rows(session, (self.versions.listed(pin) for page in self.gc_roots.pinned(MAX_PAGE) for pin in page))
+        def rows(after: Pin | None = None) -> Iterator[ListedPin]:
+            while page := self.catalog.run(self.catalog.catalog.pins, after, MAX_PAGE):
+                yield from map(self.versions.listed, page)
+                after = page[-1]
 
-    @handles(verbs.VERSIONS)
+        send_rows(session, rows())
+
+    @handles(verbs.VERSIONS, admits_limited=True)
     def list_versions(self, session: Session, request: ByName) -> None:
         """List the pins of a name, each with the blocks it shares with the previous version."""
         name, catalog = request.name, self.catalog

@@ -17,7 +17,7 @@ from p2pfs.buckets.encryption import is_managed
 from p2pfs.buckets.master_keys.master_keys import MasterKeys
 from p2pfs.buckets.master_keys.object_keys import content_of
 from p2pfs.buckets.verbs import WireContent
-from p2pfs.content.progress import report_progress
+from p2pfs.content.progress import keeping_alive, report_progress
 from p2pfs.content.reading.read_ahead import ReadAhead
 from p2pfs.content.reading.reader import Chunks, Reader
 from p2pfs.content.reading.small_reads import SmallReader
@@ -29,8 +29,9 @@ from p2pfs.net.handler_session import Replied, handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
 from p2pfs.pins.gateway_verbs import READPLAIN, SEND, Range
+from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.resolve_ref import Resolver
-from p2pfs.pins.verbs import ByCid, ByRef, ExportEnd, FetchEnd, ReadEnd, ReadRange
+from p2pfs.pins.verbs import ByCid, ByRef, ExportEnd, FetchEnd, ProofRequest, ReadEnd, ReadRange
 from p2pfs.protocol import block_batch
 from p2pfs.protocol.verbs import Progress
 from p2pfs.protocol.wire import MAX_SMALL
@@ -51,8 +52,9 @@ class ReadHandlers:
     resolver: Resolver
     small_reader: SmallReader
     streams: Streams
+    reach: Reach = EVERYWHERE
 
-    @handles(verbs.READ)
+    @handles(verbs.READ, admits_limited=True)
     def read(self, session: Session, request: ReadRange) -> ReadEnd:
         """Stream a byte range of a file, block by block."""
         resolved = self.resolver.find_plain(request.ref)
@@ -77,13 +79,15 @@ class ReadHandlers:
     def _range(self, cid: CID, start: int, stop: int, sent: int, ahead: ReadAhead) -> Chunks:
         return self.reader.stream(cid, start + sent, stop, ahead)
 
-    @handles(verbs.READS)
+    @handles(verbs.READS, admits_limited=True)
     def read_batch(self, session: Session, request: bytes) -> bytes | Replied:
         """Return single-block small files from any node, except those that `SmallReader.read` omits."""
-        cids = block_batch.unpack_cids(request, block_batch.MAX_BLOCKS_PER_BATCH)
-        return self.streams.reply_paced(
-            session, lambda scratch: block_batch.pack(self.small_reader.read(cids, scratch))
-        )
+        def read(scratch: memoryview) -> bytes:
+            self.reach.follow_links(blocks := self.small_reader.read(cids, scratch))
+            return block_batch.pack(blocks)
+
+        self.reach.open_blocks(cids := block_batch.unpack_cids(request, block_batch.MAX_BLOCKS_PER_BATCH))
+        return self.streams.reply_paced(session, read)
 
     @handles(verbs.FETCH)
     def fetch(self, session: Session, request: ByRef) -> FetchEnd:
@@ -98,13 +102,29 @@ class ReadHandlers:
             os.close(fd)
         return FetchEnd(resolved.cid, transfer.size or 0, transfer.kept_bytes)
 
-    @handles(verbs.BLOCK)
+    @handles(verbs.BLOCK, admits_limited=True)
     def block(self, session: Session, request: ByCid) -> bytes | Replied:
         """Return a verified block from any node."""
-        self.stripes.loader.reads.note_read(request.cid)  # a mount begins with the root of a pinned directory
-        return self.streams.reply_paced(session, lambda view: bytes(view[: self.reader.block(request.cid, view)]))
+        def read(view: memoryview) -> bytes:
+            block = bytes(view[: self.reader.block(request.cid, view)])
+            self.reach.follow_links([(request.cid, block)])
+            return block
 
-    @handles(verbs.EXPORT)
+        self.reach.open_blocks([request.cid])
+        self.stripes.loader.reads.note_read(request.cid)  # a mount begins with the root of a pinned directory
+        return self.streams.reply_paced(session, read)
+
+    @handles(verbs.PROVE, admits_limited=True)
+    def prove(self, session: Session, request: ProofRequest) -> bool:
+        """Return whether a CID is within the caller's limit. If so, this node serves it from now on."""
+        with keeping_alive(session):
+            if self.reach.search(*request):
+                return True
+            known = set(self.reach.readable(request.roots))
+            self.resolver.anti_entropy.catch_up()  # its pin may have just been stored on another node
+            return self.reach.search(request.cid, [it for it in request.roots if it not in known])
+
+    @handles(verbs.EXPORT, admits_limited=True)
     def export(self, session: Session, request: ByRef) -> ExportEnd:
         """Stream a DAG as a CAR file."""
         resolved = self.resolver.find_plain(request.ref, allows_sse_c=True)
@@ -138,7 +158,7 @@ class ReadHandlers:
         """Like `read`, for the plaintext of encrypted content."""
         self.streams.send_parts(session, self._reader_of(session, request), request.length)
 
-    @handles(SEND)
+    @handles(SEND, admits_limited=True)
     def send(self, session: Session, request: Range) -> Sent:
         """Write a range directly to an HTTP client's socket, bypassing the gateway process."""
         read = self._reader_of(session, request)
@@ -151,6 +171,7 @@ class ReadHandlers:
             resolve = cache(lambda: self.resolver.find_plain(request.ref).cid)  # late, so its error is like a read's
             return lambda sent, ahead: self._range(resolve(), start, stop, sent, ahead)
         content = EncryptedContent.from_wire(request.encrypted, _headers)
+        self.reach.require(content.cid)
         session.title = str(content.cid)
         return lambda sent, ahead: self.streams.plaintext(session, content, start + sent, stop, ahead)
 

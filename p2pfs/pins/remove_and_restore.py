@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
+from operator import attrgetter
 
 from p2pfs import errors
 from p2pfs.buckets.bucket_objects import Objects
@@ -25,6 +26,7 @@ from p2pfs.pins.resolve_ref import Resolver
 from p2pfs.pins.verbs import ByRef, Removed, RemoveRequest, Repinned, Restored, Unpinned
 from p2pfs.pins.versions import Versions
 from p2pfs.protocol import wire
+from p2pfs.protocol.limits import Limit
 from p2pfs.transfers.records import ingest_progress
 from p2pfs.transfers.streams import send_rows
 
@@ -47,27 +49,27 @@ class RemoveHandlers:
     resolver: Resolver
     versions: Versions
 
-    @handles(verbs.UNPIN)
+    @handles(verbs.UNPIN, admits_limited=True)
     def unpin(self, session: Session, request: ByRef) -> Unpinned:
         """Remove a name with all its versions, every pin of a CID, or an object."""
         removed, size = [], 0
-        for row in self._remove(RemoveRequest(request.ref)):
+        for row in self._remove(RemoveRequest(request.ref), session.limit):
             size += len(wire.encode_body(row))
             if size < MAX_RESPONSE_BYTES:
                 removed.append(row)
         return Unpinned(removed)
 
-    @handles(verbs.REMOVE)
+    @handles(verbs.REMOVE, admits_limited=True)
     def remove(self, session: Session, request: RemoveRequest) -> None:
         """Like UNPIN, with the options of `RemoveRequest`. Streams a row for each removed pin."""
-        send_rows(session, self._remove(request))
+        send_rows(session, self._remove(request, session.limit))
 
-    def _remove(self, request: RemoveRequest) -> Iterator[Removed]:
+    def _remove(self, request: RemoveRequest, limit: Limit) -> Iterator[Removed]:
         """Perform the removal and yield a row for each removed pin, newest version of each name first."""
         try:
             resolved = self.resolver.find(request.ref, is_exact=True)
         except (errors.NotFound, errors.Unavailable):
-            matches = self._matching_names(request)
+            matches = limit.writable(self._matching_names(request), str)
             if not matches:
                 raise
             for name in matches:
@@ -86,6 +88,7 @@ class RemoveHandlers:
         if resolved.path:
             raise errors.UsageError(f"{request.ref!r} is inside a root; only a root can be removed")
         if resolved.pin is not None and resolved.pin.name == request.ref:
+            limit.require_write(request.ref)
             yield from self._write_tombstones(request, pin_versions.live(self.catalog, request.ref))
             return
         if request.keep_last:
@@ -96,7 +99,7 @@ class RemoveHandlers:
         )
         if not pins:
             raise errors.NotFound(f"{resolved.cid} is not pinned")
-        yield from self._write_tombstones(request, pins)
+        yield from self._write_tombstones(request, limit.writable(pins, attrgetter("name")))
 
     def _matching_names(self, request: RemoveRequest) -> list[str]:
         """Return the names that match a REF that was not found, if it is a pattern."""
@@ -121,11 +124,12 @@ class RemoveHandlers:
         for pin in selected:
             yield Removed(pin.cid, pin.name, pin.size, pin.created, until)
 
-    @handles(verbs.RESTORE)
+    @handles(verbs.RESTORE, admits_limited=True)
     def restore(self, session: Session, request: ByRef) -> Repinned:
         """Pin again the newest removed version of a name, or every removed pin of a CID."""
         with contextlib.ExitStack() as until_pinned:
-            records = self._with_stripes(session, self.versions.find_to_restore(request.ref), until_pinned)
+            records = session.limit.writable(self.versions.find_to_restore(request.ref), attrgetter("name"))
+            records = self._with_stripes(session, records, until_pinned)
             upload = self.uploads.open_upload(Redundancy.of_replicas(max(pin.replicas for pin in records)))
             with ingest_progress(session, upload.ingest), upload:
                 for root in {pin.cid for pin in records if pin.coding is None}:
@@ -133,7 +137,7 @@ class RemoveHandlers:
                 self.versions.commit_pins(upload, [
                     pin._replace(removed=False, origin=self.cluster.id, expires=None if pin.removed else pin.expires)
                     for pin in pin_versions.in_original_order(self.catalog, records)
-                ], session.peer.rights, borrows=True)
+                ], session.rights_as(None), borrows=True)
                 until_pinned.close()  # their check may take long, and the client needs to hear of progress
         return Repinned([Restored(pin.cid, pin.name, was_removed=pin.removed) for pin in records])
 

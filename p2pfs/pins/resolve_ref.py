@@ -25,6 +25,7 @@ from p2pfs.formats.version_refs import ShortCid
 from p2pfs.ledger.rows import Row, RowKey
 from p2pfs.net.handler_session import Handler, Session
 from p2pfs.pins.find_version import find_version
+from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.protocol.wire import Line
 from p2pfs.repair import trash
 
@@ -71,6 +72,7 @@ class Resolver:
     objects: Objects
     fetcher: Fetcher
     stripes: StripeStore
+    reach: Reach = EVERYWHERE
 
     @property
     def _grace_s(self) -> float:
@@ -129,7 +131,7 @@ class Resolver:
                 raise errors.NotFound(f"{ref!r}: there is no such version; p2pfs-cli ls --versions lists them")
             return _from_object(ref, row)
         try:
-            return resolve(ref, self.catalog, self.fetcher, self._grace_s)
+            return self._resolve(ref)
         except errors.NotFound:
             if begins_with_cid(ref):
                 raise
@@ -143,9 +145,12 @@ class Resolver:
             self.anti_entropy.require_witnesses(self.config().cluster.write_quorum)
             raise
 
+    def _resolve(self, ref: str) -> ResolvedRef:
+        return resolve(ref, self.catalog, self.fetcher, self._grace_s, self.reach)
+
     def _find_after_sync(self, ref: str, is_exact: bool) -> ResolvedRef:
         try:
-            return resolve(ref, self.catalog, self.fetcher, self._grace_s)
+            return self._resolve(ref)
         except errors.NotFound:
             if version := self.version(ref, is_exact):
                 return version
@@ -162,7 +167,7 @@ class Resolver:
         found = find_version(self.catalog, ref, is_exact=is_exact)
         if found is None:
             return None
-        resolved = _follow(self.fetcher, found.cid, found.path.split("/"))
+        resolved = _follow(self.fetcher, self.reach, found.cid, found.path.split("/"))
         return resolved if resolved.path else resolved._replace(pin=found.pin, is_dated=found.pin is not None)
 
     def pin_without_bucket(self, ref: str, error: errors.P2pfsError) -> ResolvedRef:
@@ -173,10 +178,10 @@ class Resolver:
         if self.objects.has_bucket(split_name(ref)[0]):
             raise error
         with contextlib.suppress(errors.NotFound):
-            return resolve(ref, self.catalog, self.fetcher, self._grace_s)
+            return self._resolve(ref)
         self.anti_entropy.catch_up()
         try:
-            return resolve(ref, self.catalog, self.fetcher, self._grace_s)
+            return self._resolve(ref)
         except errors.NotFound:
             if isinstance(error, errors.NotFound) and _restore_hint(
                 ref.split("/"), self.catalog, self._grace_s
@@ -215,7 +220,9 @@ def _from_object(ref: str, row: Row | None) -> ResolvedRef:
     return ResolvedRef(cid, None, (), (cid,), row.row_key, coding, encrypted=encrypted, is_private=obj.is_private)
 
 
-def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float) -> ResolvedRef:
+def resolve(
+    ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, grace_s: float, reach: Reach = EVERYWHERE
+) -> ResolvedRef:
     """Resolve `CID[/path]`, `ipfs://CID[/path]`, `sha256:HEX`, or `name[/path]` (the newest pin of that name).
 
     Raises NotFound, which explains how to undo a removal within the last `grace_s`. Also raises UsageError, and any
@@ -234,12 +241,15 @@ def resolve(ref: str, replicated_catalog: ReplicatedCatalog, fetcher: Fetcher, g
         if named:
             return ResolvedRef(named.cid, named, (), (named.cid,))
         cid, rest = _by_name_and_path(ref, replicated_catalog, grace_s, error)
-    return _follow(fetcher, cid, rest)
+    else:
+        reach.require(cid)
+    return _follow(fetcher, reach, cid, rest)
 
 
-def _follow(fetcher: Fetcher, cid: CID, parts: list[str]) -> ResolvedRef:
+def _follow(fetcher: Fetcher, reach: Reach, cid: CID, parts: list[str]) -> ResolvedRef:
     path = tuple(part.encode("utf-8", "surrogateescape") for part in parts if part)
     trail = tuple(dag.resolve_all(fetcher.branch, cid, path))
+    reach.follow(cid, trail[1:])
     return ResolvedRef(trail[-1], None, path, trail)
 
 

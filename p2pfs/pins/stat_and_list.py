@@ -24,6 +24,7 @@ from p2pfs.local.gitignore import decode_path
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
+from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.pins.verbs import ByRef, Entry, Notes, Resolved, Stat
 from p2pfs.protocol import wire
@@ -42,6 +43,7 @@ class StatHandlers:
     reader: Reader
     catalog: ReplicatedCatalog
     resolver: Resolver
+    reach: Reach = EVERYWHERE
 
     @handles(verbs.STATOBJECT)
     def stat_object(self, session: Session, request: ByRef) -> Stat:
@@ -51,7 +53,7 @@ class StatHandlers:
             return stat
         return stat._replace(size=obj.length, total_size=obj.length, encryption=encryption.mode(obj.encryption))
 
-    @handles(verbs.RESOLVE)
+    @handles(verbs.RESOLVE, admits_limited=True)
     def resolve_ref(self, session: Session, request: ByRef) -> Resolved:
         """Resolve a REF, reading only the blocks along its path. A small file's content is sent inline."""
         self.paced_buffers.refuse_overload()  # a gateway resolves before it starts its response
@@ -67,7 +69,7 @@ class StatHandlers:
             entry = self.reader.entry(resolved.cid)
         return Resolved(resolved.cid, *entry, resolved.trail, is_object=resolved.row_key is not None)
 
-    @handles(verbs.LIST)
+    @handles(verbs.LIST, admits_limited=True)
     def list_entries(self, session: Session, request: ByRef) -> None:
         """List a directory's entries, a bucket's objects under a key prefix, or, for `s3://`, all buckets."""
         send_rows(session, self._entries(request.ref))
@@ -79,21 +81,22 @@ class StatHandlers:
             try:
                 self.objects.bucket(split_name(ref)[0])
             except (errors.NotFound, errors.Unready) as error:
-                return self._directory(self.resolver.pin_without_bucket(ref, error).cid)
+                return self._directory(self.resolver.pin_without_bucket(ref, error))
         else:
             try:
-                return self._directory(self.resolver.find_to_read(ref).cid)
+                return self._directory(self.resolver.find_to_read(ref))
             except (errors.NotFound, errors.Unavailable):
                 if not self.objects.has_bucket(split_name(ref)[0]):
                     raise
         objects = map(object_of, self.objects.list_objects(*split_name(ref)))
         return (Entry(it.key, CID.parse(it.cid), "file", it.length) for it in objects)
 
-    def _directory(self, cid: CID) -> Iterator[Entry]:
-        for entry, (kind, size, mode, mtime) in self.reader.entries(cid):
+    def _directory(self, resolved: ResolvedRef) -> Iterator[Entry]:
+        for entry, (kind, size, mode, mtime) in self.reader.entries(resolved.cid):
+            self.reach.follow(resolved.trail[0], [entry.cid])
             yield Entry(decode_path(entry.name), entry.cid, kind, size, mode=mode, mtime=mtime)
 
-    @handles(verbs.STAT)
+    @handles(verbs.STAT, admits_limited=True)
     def stat(self, session: Session, request: ByRef) -> Stat:
         """Return the size, block count and other details of a root or of a path inside it."""
         return self._describe(self.resolver.find_plain(request.ref))
@@ -121,7 +124,7 @@ class StatHandlers:
             coding=str(coding) if coding else None,
         )
 
-    @handles(verbs.NOTES)
+    @handles(verbs.NOTES, admits_limited=True)
     def notes(self, session: Session, request: ByRef) -> Notes:
         """Return the notes of an object, or of the pins that a REF may mean, or none if one of them lacks them."""
         resolved = self.resolver.find(ref := request.ref)

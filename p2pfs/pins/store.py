@@ -1,10 +1,10 @@
 """Handles STORE and IMPORT, which read streamed content, report progress, and respond with a receipt."""
 
 import functools
-from collections.abc import Callable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.buckets.bucket_objects import Objects
 from p2pfs.buckets.names import SCHEME
 from p2pfs.buckets.redundancy_policies import Policies
@@ -19,15 +19,16 @@ from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.stripes.rules.survival import weakest
 from p2pfs.content.upload import Upload, Uploads
 from p2pfs.disk_health.reports import DiskReports
-from p2pfs.formats.ipld import car
+from p2pfs.formats.ipld import branch, car, dag
 from p2pfs.formats.ipld.balanced import Block, DagLink
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.ipld.multihash import SHA2_256, code_of, digest_of
+from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, code_of, digest_of
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.formats.stripes.status_records import Survival
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
+from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.verbs import Imported, ImportedRoot, Receipt, StoreOptions
 from p2pfs.pins.versions import Versions, checked_name
 from p2pfs.protocol import wire
@@ -55,12 +56,13 @@ class StoreHandlers:
     streams: Streams
     policies: Policies
     versions: Versions
+    reach: Reach = EVERYWHERE
 
-    @handles(verbs.STORE)
+    @handles(verbs.STORE, admits_limited=True)
     def store(self, session: Session, options: StoreOptions) -> Receipt:
         """Build and replicate the DAG, then pin its root."""
         rights = session.rights_as(options.role)
-        self._check_name(session, options.name)
+        self._check_name(session, options.name, is_part=not options.pinned and Right.LOCAL in session.peer.rights)
         check_retention(rights, options)
         (self.catalog.check_space if options.pinned else self.uploads.check_disk)()
         policy = self.policies.requested_policy(options.parity, options.replicas)
@@ -72,7 +74,8 @@ class StoreHandlers:
             policy, chunker=chunker, hash=options.hash, is_one_of_many=not options.pinned, dry_run=options.dry_run
         )
         with reading_own_blocks(), upload:
-            ingest, reuse = upload.ingest, Reuse(upload, self.stripes.fetcher, self.reader, options.dry_run)
+            ingest = upload.ingest
+            reuse = Reuse(upload, self.stripes.fetcher, self.reader, options.dry_run, self.reach.require)
             parser = RecordParser(
                 session, ingest, self.streams.new_intake(session, ingest), options.sha256, reuse=reuse,
                 reports_links=options.reports_links,
@@ -104,9 +107,13 @@ class StoreHandlers:
             ingest.min_replicas, nodes=[], left_out=tuple(parser.left_out), coding=_coding_text(ingest),
             survives=self._survival(ingest), reused_bytes=reuse.reused_bytes,
         )
+        if self.reach is not EVERYWHERE:  # the true numbers would tell whether others have stored this content
+            sent = max(0, link.size - reuse.reused_bytes)
+            receipt = receipt._replace(new_bytes=sent, new_blocks=-(-ingest.blocks * sent // (link.size or 1)))
         if options.dry_run:
             return receipt
         if not options.pinned:
+            self.reach.add_sent(link.cid)
             upload.await_sequel(link.cid)
             return receipt
         if notes is None and options.role:  # from a gateway, so no local file's mode is lost
@@ -125,7 +132,7 @@ class StoreHandlers:
         if last and last.coding and last.coding.map and self.stripes.here.has_parity:
             self.stripes.preload(last.coding.map)
 
-    @handles(verbs.IMPORT)
+    @handles(verbs.IMPORT, admits_limited=True)
     def import_car(self, session: Session, options: StoreOptions) -> Imported:
         """Send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
         if options.keep is not None or options.expires_s is not None or options.notes:
@@ -141,9 +148,12 @@ class StoreHandlers:
             self.policies.require_capacity(policy)
         upload = self.uploads.open_upload(policy, chunker=options.chunker, hash=options.hash, dry_run=options.dry_run)
         ingest = intake.ingest = upload.ingest
+        sent: dict[Multihash, int] | None = None if self.reach is EVERYWHERE else {}
         with ingest_progress(session, ingest), upload:
             for cid, data in reader:
                 ingest.check()
+                if sent is not None:
+                    sent[cid.multihash] = len(data)
                 if not reader.roots and len(data) <= wire.MAX_SMALL:  # a backup of many small objects: batch the fsyncs
                     ingest.add_branches([Block(cid, data)])
                 else:
@@ -151,6 +161,8 @@ class StoreHandlers:
                 del data  # the next block may take long to arrive
             ingest.flush()
             received = ingest.blocks
+            if sent is not None:
+                self._require_complete(reader.roots, sent)
             try:
                 pinned = [self._pin_for_root(upload, root, options) for root in reader.roots]
             except (errors.NotFound, errors.Unavailable):
@@ -161,10 +173,28 @@ class StoreHandlers:
             self.versions.commit_pins(upload, [pin for pin, _ in pinned], session.rights_as(options.role))
             if not pinned:
                 upload.await_sequel()
+        new = (ingest.new_blocks, ingest.new_bytes) if sent is None else (len(sent), sum(sent.values()))
         return Imported(
-            [row for _, row in pinned], received, ingest.new_blocks, ingest.new_bytes, ingest.min_replicas,
-            _coding_text(ingest), self._survival(ingest),
+            [row for _, row in pinned], received, *new, ingest.min_replicas, _coding_text(ingest),
+            self._survival(ingest),
         )
+
+    def _require_complete(self, roots: Iterable[CID], sent: Container[Multihash]) -> None:
+        """Raise Forbidden if a CAR only names a block. A limited caller's pin would then reach what is not its own.
+
+        `dag.walk` would not do: it parses a block once, and the same bytes can have other links under another codec.
+        """
+        pending = list(seen := set(roots))
+        while pending:
+            if not (cid := pending.pop()).is_identity and cid.multihash not in sent:
+                raise errors.Forbidden(f"the CAR lacks the block {cid}; with a limit, it must have all of them")
+            if not cid.is_leaf:
+                links = {it for it, _ in dag.children(cid, branch.fetch(self.stripes.fetcher.branch, cid))} - seen
+                seen |= links
+                pending += links
+                if len(pending) > dag.MAX_PENDING or len(seen) > dag.MAX_BLOCKS:
+                    raise errors.Malformed(f"the CAR has too many links below {cid}")
+                green.sleep(0)
 
     def _pin_for_root(self, upload: Upload, root: CID, options: StoreOptions) -> tuple[Pin, ImportedRoot]:
         """Raises NotFound if the root's DAG is incomplete, and Malformed if a pin cannot represent its size."""
@@ -179,9 +209,14 @@ class StoreHandlers:
         pin = self.versions.new_pin(DagLink(root, size, size), blocks, options, sha256)
         return pin, ImportedRoot(root, options.name, entry.size, entry.type, pinned=True)
 
-    def _check_name(self, session: Session, name: str) -> None:
-        """Raise UsageError, or Refused for the name of an object that would be encrypted, because a pin is not."""
+    def _check_name(self, session: Session, name: str, is_part: bool = False) -> None:
+        """Raise UsageError, Forbidden, or Refused for the name of an object that would be encrypted: a pin is not.
+
+        Content `is_part` if a gateway is going to add it to a pinned directory, whose name is checked then.
+        """
         session.title = checked_name(name)
+        if not (is_part and session.limit.write and not name):
+            session.limit.require_write(name)
         bucket = name.removeprefix(SCHEME).partition("/")[0]
         if name.startswith(SCHEME) and self.objects.encrypts(bucket):
             raise errors.Refused(

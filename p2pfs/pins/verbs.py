@@ -6,11 +6,11 @@ from typing import Annotated, NamedTuple
 from p2pfs.buckets.names import check_text
 from p2pfs.buckets.verbs import Bucket, ByBucket, ListedObject, WireContent
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.json_records import between
+from p2pfs.formats.json_records import at_most, between
 from p2pfs.formats.stripes.status_records import Survival
 from p2pfs.protocol.arguments import OPTIONAL_INT, CidWord, NumberWord, Word
 from p2pfs.protocol.rights import Right, check_role
-from p2pfs.protocol.verbs import MAX_MESSAGE, MAX_SMALL, NOTHING, Progress, Streaming, Verb
+from p2pfs.protocol.verbs import MAX_MESSAGE, MAX_SMALL, NOTHING, Progress, Streaming, Tick, Verb
 from p2pfs.transfers.verbs import LeftOut, StoreProgress
 
 MAX_REPLICAS = 64
@@ -259,6 +259,17 @@ class Notes(NamedTuple):
     notes: list[str]
 
 
+MAX_ROOTS = 4096
+
+
+class ProofRequest(NamedTuple):
+    """A CID that a limited caller has been refused, and the roots below which it may be, the likeliest first."""
+
+    cid: CID
+    roots: Annotated[list[CID], at_most(MAX_ROOTS)]
+
+
+PROVE = Streaming("PROVE", ProofRequest, Tick, bool, Right.READ, MAX_MESSAGE)
 READ = Streaming("READ", ReadRange, bytes, ReadEnd, Right.READ)
 READS = Verb("READS", bytes, bytes, Right.READ, MAX_MESSAGE)
 """Takes a list of CIDs, and returns a batch of those that are small files (`protocol/block_batch.py`)."""

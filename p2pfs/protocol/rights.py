@@ -15,7 +15,7 @@ class Right(enum.Flag):
     READ = enum.auto()
     """Read all stored data and the cluster's status."""
     STORE = enum.auto()
-    """Add and pin data, but not remove it: pins have no owners, so a right to remove one would cover all."""
+    """Add and pin data under any name, but not remove it. A limit (`protocol/limits.py`) allows both, for some."""
     ADMINISTER = enum.auto()
     """Remove data and administer nodes."""
     MEMBER = enum.auto()
@@ -71,10 +71,15 @@ def for_subject(names: Iterable[str], units: Iterable[str]) -> Right | None:
     Ambiguity means fewer rights. Any common name `client`, or any role, makes it a client. Several roles give their
     intersection, an unknown role gives nothing, and a client without a role may read.
     """
-    roles = [unit.removeprefix(ROLE_PREFIX) for unit in map(_normalize, units) if unit.startswith(ROLE_PREFIX)]
+    roles = [_normalize(unit).removeprefix(ROLE_PREFIX) for unit in units if names_role(unit)]
     if not roles and CLIENT not in map(_normalize, names):
         return None
     return for_roles(roles or ["read"])
+
+
+def names_role(unit: str) -> bool:
+    """Return whether an organizational unit is meant for p2pfs."""
+    return _normalize(unit).startswith(ROLE_PREFIX)
 
 
 def _normalize(name: str) -> str:

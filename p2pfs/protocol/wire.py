@@ -4,7 +4,8 @@ This module does no I/O. Blocks bypass it and go directly from socket to buffer 
 docs/internals/PROTOCOL.md is normative.
 
     request   VERB word... [length] CRLF [length bytes]
-    reply     PART length CRLF bytes          (streaming verbs: any number, before the last line)
+    reply     ROOT cid CRLF                   (to a limited caller: any number, before the last line)
+              PART length CRLF bytes          (streaming verbs: any number, before the last line)
               OK length CRLF bytes            (last line: success)
               ERR TOKEN text CRLF             (last line: failure, with a token from `p2pfs.errors`)
 """
@@ -17,6 +18,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from p2pfs import errors
 from p2pfs.formats import source_notes
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.json_records import decode, encode
 from p2pfs.protocol.arguments import BAD_ESCAPE, CID_WORD, INT, NAME, OPTIONAL_INT, TEXT, ArgType
 from p2pfs.protocol.rights import ADMINISTER, LOCAL, MEMBER, READ, STORE, Right
@@ -160,6 +162,19 @@ def format_ok(length: int = 0) -> bytes:
 def format_part(length: int) -> bytes:
     """Encode the header of the next part of a streaming request or reply."""
     return b"PART %d\r\n" % length
+
+
+ROOT = b"ROOT "
+
+
+def format_root(root: CID) -> bytes:
+    """Encode the line that tells a limited caller a root for PROVE."""
+    return b"%s%s\r\n" % (ROOT, str(root).encode())
+
+
+def parse_root(line: bytes) -> CID:
+    """Reverse `format_root`. Raises ProtocolError."""
+    return cast(CID, CID_WORD.decode(" ".join(_split(line)[1:])))
 
 
 def format_error(error: errors.P2pfsError) -> bytes:

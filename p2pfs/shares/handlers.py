@@ -25,11 +25,13 @@ from p2pfs.ledger.replicated_ledger import ReplicatedLedger
 from p2pfs.ledger.rows import ABSENT, MAX_VALUE_BYTES, Row, RowKey, Txn
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
+from p2pfs.pins.limited import Limiter
 from p2pfs.protocol import wire
+from p2pfs.protocol.limits import Limit
 from p2pfs.protocol.rights import ROLES, Right, denial_reason
 from p2pfs.shares import share_links, verbs
 from p2pfs.shares.dead_links import read_links
-from p2pfs.shares.share_links import CONTENT, KIND, SEND_LINKS, Link, SentLink
+from p2pfs.shares.share_links import CONTENT, KIND, SEND_LINKS, Link, SentLink, Target
 from p2pfs.shares.targets import Lookup, Targets
 from p2pfs.shares.verbs import EndedShare, Opened, Share, ShareRequest, Visit, Visits
 from p2pfs.transfers.streams import send_rows
@@ -49,10 +51,7 @@ class Caller(NamedTuple):
     id: str
     is_admin: bool
     expires: float
-
-    def may_manage(self, link: Link) -> bool:
-        """Return whether the caller may see and revoke a link."""
-        return self.is_admin or link.issuer == self.id
+    limit: Limit | None = None
 
 
 @dataclass
@@ -69,6 +68,7 @@ class ShareHandlers:
     gateways: Gateways
     logins: Logins
     targets: Targets
+    limiter: Limiter
 
     @handles(verbs.SHARED)
     def shared(self, session: Session, request: Visit) -> Opened:
@@ -116,22 +116,42 @@ class ShareHandlers:
             is_admin = Right.ADMINISTER in peer.rights
             if (Right.ADMINISTER | Right.LOCAL) in peer.rights and ID.fullmatch(request.key_id):
                 return Caller(request.key_id, is_admin, peer.expires)
-            return Caller(peer.id or ("" if is_admin else LOCAL_USER), is_admin, peer.expires)
+            return Caller(peer.id or ("" if is_admin else LOCAL_USER), is_admin, peer.expires, peer.limit)
         claims, doubt = self.logins.checked_token(request.token)
         if doubt:
             raise errors.Unready(doubt)
+        if claims.limit or peer.limit:
+            if not claims.limit or not session.limit.includes(claims.limit):
+                raise errors.Forbidden("the token may do more than you")
+            return Caller(claims.id, False, claims.expires, claims.limit)
         rights = ROLES[claims.role] & peer.rights
         if reason := denial_reason(Right.STORE, rights):
             raise errors.Forbidden(f"sharing {reason}")
         return Caller(claims.id, Right.ADMINISTER in rights, claims.expires)
 
-    @handles(verbs.NEW_SHARE)
+    def _target_of(self, session: Session, caller: Caller, ref: str) -> Target:
+        """A limited caller shares only what it may write, as the role `read` shares nothing."""
+        if (limit := caller.limit) is None:
+            return self.targets.target_of(ref)
+        if not limit.write or (limit.may_read(ref) and not limit.may_write(ref)):
+            raise errors.Forbidden(f"you can share only what you may write, and may only {limit}")
+        target = self.limiter.narrowed(self.targets, session, Limit(write=limit.write)).target_of(ref)
+        if not self.targets.is_within(target, limit):
+            raise errors.Forbidden(f"{ref[:200]!r} is more than you may write: you may only {limit}")
+        return target
+
+    def _may_manage(self, caller: Caller, link: Link) -> bool:
+        """A token has the ID of the certificate that made it, whose links may open more than the token."""
+        is_own = link.issuer == caller.id and (not caller.limit or self.targets.is_within(link.target, caller.limit))
+        return caller.is_admin or is_own
+
+    @handles(verbs.NEW_SHARE, admits_limited=True)
     def create(self, session: Session, request: ShareRequest) -> None:
         """Make a link, and send it as a row."""
         caller = self._caller(session, request)
         if not MIN_VALIDITY_S <= request.seconds <= MAX_VALIDITY_S:
             raise errors.UsageError(f"a share link must be valid for a minute to {MAX_VALIDITY_S // 86400} days")
-        target = self.targets.target_of(request.ref)
+        target = self._target_of(session, caller, request.ref)
         now_ms = self.clock.require_ms()
         expires = now_ms // 1000 + request.seconds
         if not caller.is_admin:  # an administrator could issue itself a longer credential anyway
@@ -167,7 +187,7 @@ class ShareHandlers:
         if was_full and is_full():
             raise errors.Refused(f"there are {MAX_LINKS} share links already; revoke some, or share folders instead")
 
-    @handles(verbs.LIST_SHARES)
+    @handles(verbs.LIST_SHARES, admits_limited=True)
     def list_links(self, session: Session, request: ShareRequest) -> None:
         """Send a row for each link that works, and that the caller may manage."""
         caller = self._caller(session, request)
@@ -175,10 +195,10 @@ class ShareHandlers:
         describe = self._describer()
         send_rows(session, (
             describe(row, link) for page in row_pages(self.ledger.raft_node, RowKey(KIND), PAGE_ROWS)
-            for row in page if (link := self._working_link(row)) and caller.may_manage(link)
+            for row in page if (link := self._working_link(row)) and self._may_manage(caller, link)
         ))
 
-    @handles(verbs.REVOKE_SHARE)
+    @handles(verbs.REVOKE_SHARE, admits_limited=True)
     def revoke(self, session: Session, request: ShareRequest) -> None:
         """Put the id on the revocation list, which needs no majority and outlasts an old ledger, and delete the row."""
         caller, id = self._caller(session, request), share_links.id_in(request.id)
@@ -186,7 +206,7 @@ class ShareHandlers:
             self.ledger.proposer.refresh()
             row = self._row(id)
         link = row and Link.from_row(row)
-        if not row or not link or not caller.may_manage(link):
+        if not row or not link or not self._may_manage(caller, link):
             raise errors.NotFound("there is no such share link; p2pfs-cli share ls lists yours with their ids")
         is_permanent = self.revoker.has_room_for(id)
         if not request.dry_run:

@@ -33,6 +33,7 @@ from p2pfs.ledger.rows import RowKey, prefix_end
 from p2pfs.net.client_connection import Connection
 from p2pfs.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.protocol import wire
+from p2pfs.protocol.limits import Limit
 from p2pfs.shares.dead_links import LINKS, LinkIndex, index_links
 from p2pfs.shares.share_links import (
     BUCKET,
@@ -121,6 +122,13 @@ class Targets:
         if not self.objects.has_bucket(bucket) or (key and not lookup.has_objects(bucket, key)):
             return None
         return Target(BUCKET, bucket, key, True, self.objects.bucket(bucket).at)
+
+    def is_within(self, target: Target, limit: Limit) -> bool:
+        """Return whether the limit may write all that a target opens."""
+        if target.source != CONTENT:
+            return limit.may_write(target.ref if target.source == BUCKET else target.root)
+        pins = self.catalog.run(self.catalog.catalog.find_cid, CID.parse(target.root))
+        return any(limit.may_write(it.name) for it in pins)
 
     def is_gone(self, target: Target) -> bool:
         """Return whether this node's catalog has nothing for a target among the pins."""

@@ -37,6 +37,8 @@ class Reuse:
     fetcher: Fetcher
     reader: Reader
     is_dry_run: bool
+    require_readable: Callable[[CID], None]
+    """Raises NotFound for content that is beyond the client's limit."""
     is_used: bool = False
     reused_bytes: int = 0
     """The content that was not sent."""
@@ -55,11 +57,16 @@ class Reuse:
                 raise errors.Stale(f"stored content cannot be reused: {error}") from error
             raise
 
+    def _use(self, cid: CID) -> None:
+        self.is_used = True
+        self.require_readable(cid)
+
     # --- parts of files ------------------------------------------------------------------------------
 
     def copy(self, file: CID, offset: int, length: int) -> Iterator[memoryview]:
         """Yield a verified range of a stored file. Each piece is valid until the next."""
-        self.is_used, left = True, length
+        self._use(file)
+        left = length
         for span in dag.spans(self.fetcher.branch, file, offset, offset + length):
             self.upload.ingest.check()
             if self._leaf is None or self._leaf[0] != span.cid:
@@ -80,7 +87,7 @@ class Reuse:
 
     def add(self, cid: CID, on_done: Callable[[DagLink], None]) -> None:
         """Take over a file, directory or symbolic link. `on_done` is called with its link, at the latest by `flush`."""
-        self.is_used = True
+        self._use(cid)
         if branch.is_plain(cid):  # only reading a leaf shows its size
             self._unsized.append((cid, on_done))
             if len(self._unsized) >= MAX_UNSIZED:
@@ -92,7 +99,7 @@ class Reuse:
 
     def entries(self, directory: CID, omitted: Container[bytes]) -> Iterator[DirEntry]:
         """Take over the entries of a directory, apart from those with these names."""
-        self.is_used = True
+        self._use(directory)
         for entry in dag.entries(self.fetcher.branch, directory):
             if entry.name not in omitted:
                 self._take(entry.cid, entry.tsize)

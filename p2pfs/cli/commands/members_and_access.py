@@ -1,11 +1,14 @@
 """Implements the membership and access commands: `forget`, `grant`, `invite`, `token`, `web` and `https`."""
 
+import contextlib
 import time
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.access import https_trust
 from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, format_seconds, jsonable, utc_minute
+from p2pfs.protocol.limits import LIMITED, Limit
 lazy from p2pfs.access.verbs import AccessToken
 lazy from p2pfs.config import is_loopback
 lazy from p2pfs.setup import config_file
@@ -50,17 +53,23 @@ def grant(call: Invocation) -> int:
     """Write a client's key and certificate to a directory, and print its identity and expiry."""
     seconds = call.duration("--expires")
     granted = call.client.grant(
-        call.options["NAME"], call.options["--output"], role=call.options["--role"],
-        expires_s=YEAR_S if seconds is None else seconds,
+        call.options["NAME"], call.options["--output"], expires_s=YEAR_S if seconds is None else seconds,
+        **_rights(call),
     )
+    may = str(Limit(granted.read, granted.write)) or granted.role
     call.output.result(
         jsonable(granted),
-        f"{granted.path}: {granted.name} may {granted.role} until {utc_minute(granted.expires)}; id {granted.id}",
+        f"{granted.path}: {granted.name} may {may} until {utc_minute(granted.expires)}; id {granted.id}",
     )
     call.output.remark(
         f"use it with --node=HOST:PORT --tls-dir={granted.path}; p2pfs-cli forget --revoke {granted.id} revokes it"
     )
     return 0
+
+
+def _rights(call: Invocation) -> dict[str, Any]:
+    options = call.options
+    return {"role": options["--role"] or LIMITED, "read": options["--read"], "write": options["--write"]}
 
 
 def invite(call: Invocation) -> int:
@@ -80,7 +89,7 @@ def invite(call: Invocation) -> int:
 def token(call: Invocation) -> int:
     """Print an HTTP token alone on standard output, and how to use it on standard error."""
     lifetime_s = call.duration("--expires")
-    issued = call.client.token(role=call.options["--role"], expires_s=30 * DAY_S if lifetime_s is None else lifetime_s)
+    issued = call.client.token(expires_s=30 * DAY_S if lifetime_s is None else lifetime_s, **_rights(call))
     call.output.result(jsonable(issued), issued.token)
     call.output.remark(f"for the header `Authorization: Bearer TOKEN`; {_describe_token(issued)}")
     if issued.url:
@@ -110,20 +119,18 @@ def web(call: Invocation) -> int:
 
 
 def _issue_token(call: Invocation, lifetime_s: float) -> AccessToken:
-    """Return a token with the requested role, or by default the highest role that the caller can get."""
-    requested = call.options["--role"]
-    if requested is not None:
-        return call.client.token(role=requested, expires_s=lifetime_s)
-    for role in ("admin", "store"):
-        try:
+    """Return a token with the requested rights, or by default the highest role or else the limit that the caller has.
+    """
+    is_requested = any(call.options[it] for it in ("--role", "--read", "--write"))
+    for role in () if is_requested else ("admin", "store", "read"):
+        with contextlib.suppress(errors.Forbidden):
             return call.client.token(role=role, expires_s=lifetime_s)
-        except errors.Forbidden:
-            continue
-    return call.client.token(role="read", expires_s=lifetime_s)
+    return call.client.token(expires_s=lifetime_s, **_rights(call))
 
 
 def _describe_token(issued: AccessToken) -> str:
-    return f"role {issued.role}, until {utc_minute(issued.expires)}; p2pfs-cli forget --revoke {issued.id} revokes it"
+    rights = f"may {Limit(issued.read, issued.write)}" if issued.role == LIMITED else f"role {issued.role}"
+    return f"{rights}, until {utc_minute(issued.expires)}; p2pfs-cli forget --revoke {issued.id} revokes it"
 
 
 def https(call: Invocation) -> int:

@@ -4,6 +4,7 @@ import collections
 import shlex
 from collections.abc import Iterable, Iterator
 
+from p2pfs import errors
 from p2pfs.cli.commands.disk import disk_space
 from p2pfs.cli.commands.ls import date
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural, size
@@ -47,8 +48,10 @@ def _locate(call: Invocation, ref: str, info: Stat) -> Explanation | None:
     if info.coding is None or info.blocks > MAX_LOCATED_BLOCKS:
         return None
     explained = call.client.explain(info.cid if is_link(ref) else ref)
-    collections.deque(explained, maxlen=0)
-    return explained.end
+    try:
+        return explained.end
+    except errors.Forbidden:  # a limited caller may not see what shares its stripes
+        return None
 
 
 def _parity_lines(info: Stat, found: Explanation | None) -> Iterator[tuple[str, str]]:

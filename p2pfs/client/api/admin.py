@@ -13,6 +13,7 @@ from p2pfs.client.part_files import local_path
 from p2pfs.client.rpc.routes import Route
 from p2pfs.formats.crypt import is_link, without_key
 from p2pfs.formats.stripes.status_records import Backlog
+from p2pfs.protocol.limits import LIMITED
 from p2pfs.protocol.verbs import Tick
 from p2pfs.transfers.verbs import TRANSFERS, Transfer
 lazy from p2pfs.access import verbs as access
@@ -139,14 +140,20 @@ class AdminApi(ClientBase):
         """
         return self._call(verbs.REVOKE, verbs.ByMember(_reject_link(who)))
 
-    def grant(self, name: str, path: str | os.PathLike[str], *, role: str, expires_s: float) -> Granted:
+    def grant(
+        self, name: str, path: str | os.PathLike[str], *, role: str = LIMITED, expires_s: float,
+        read: str | Sequence[str] = (), write: str | Sequence[str] = (),
+    ) -> Granted:
         """Create a directory for `tls_dir` with a client key and a certificate for a role (read, store or admin).
+
+        In place of a role, `read` and `write` give prefixes of names, such as "nlp/", or "*" for everything. What may
+        be written may also be read and removed.
 
         The key is generated locally and never leaves `path`. Raises Refused if `path` exists or the cluster uses the
         operator's own certificate authority; also UsageError, Forbidden.
         """
-        seconds = int(check_finite(expires_s))
-        return client_certificate.grant(self._calls, self._deadline(), name, role, seconds, local_path(path))
+        wanted = access.GrantRequest(name, role, int(check_finite(expires_s)), "", _prefixes(read), _prefixes(write))
+        return client_certificate.grant(self._calls, self._deadline(), wanted, local_path(path))
 
     def invite(self, *, lasts_s: float = 3600.0, once: bool = False) -> Invited:
         """Create an invitation that admits any number of machines for `lasts_s` seconds, or just one with `once`.
@@ -155,13 +162,18 @@ class AdminApi(ClientBase):
         """
         return self._call(access.INVITE, access.InviteRequest(check_finite(lasts_s), bool(once)))
 
-    def token(self, *, role: str, expires_s: float) -> AccessToken:
+    def token(
+        self, *, role: str = LIMITED, expires_s: float, read: str | Sequence[str] = (), write: str | Sequence[str] = ()
+    ) -> AccessToken:
         """Create an HTTP token for a role (read, store or admin) that every node of the cluster accepts.
+
+        `read` and `write` are as for `grant`. With neither them nor a role, a limited caller gets its own limit.
 
         If the caller uses a certificate, the token does not outlast it. `revoke` invalidates a token by its ID. Raises
         Forbidden if the role has more rights than the caller; also UsageError.
         """
-        return self._call(access.TOKEN, access.TokenRequest(role, int(check_finite(expires_s))))
+        seconds = int(check_finite(expires_s))
+        return self._call(access.TOKEN, access.TokenRequest(role, seconds, "", "", _prefixes(read), _prefixes(write)))
 
     def bucket_parity(self, bucket: str, setting: str | None = None) -> BucketParity:
         """Return how a bucket stores new objects, after changing the setting if given: `K+M`, `off` or `default`.
@@ -217,3 +229,7 @@ def _reject_link(member: str) -> str:
     if is_link(member):
         raise errors.UsageError("that is a link, not a member; use rm to remove its content")
     return member
+
+
+def _prefixes(given: str | Sequence[str]) -> tuple[str, ...]:
+    return (given,) if isinstance(given, str) else tuple(given)

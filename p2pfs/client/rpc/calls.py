@@ -3,6 +3,7 @@
 import collections
 import contextlib
 from collections.abc import Callable, Generator, Iterable, Iterator
+from types import TracebackType
 from typing import Any, NamedTuple
 
 from p2pfs import errors
@@ -12,8 +13,9 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.resumption import Resumption, is_cid, resumption
 from p2pfs.client.rpc.routes import Attempt, Route, route_of
 from p2pfs.net import client_connection
-from p2pfs.pins.verbs import READ, ReadRange
+from p2pfs.pins.verbs import PROVE, READ, ProofRequest, ReadRange
 from p2pfs.protocol import wire
+from p2pfs.protocol.arguments import CID_WORD
 from p2pfs.protocol.rights import Right
 from p2pfs.protocol.verbs import AnyVerb, Progress, Streaming, Verb
 
@@ -95,7 +97,7 @@ class Calls:
         `route` is for a request that may go further than others of its verb.
         """
         words, body = wire.encode_request(verb, request)
-        attempt = Attempt(route := route or route_of(verb))
+        attempt = _ProvingAttempt(route := route or route_of(verb), self, deadline)
         while True:
             with attempt, _as_unavailable(verb, words), self.pool.connection(deadline, route) as connection:
                 if not isinstance(verb, Streaming):
@@ -111,7 +113,8 @@ class Calls:
     ) -> ResponseStream[bytes, Response]:
         """Return the parts of the response as they come."""
         def source() -> Generator[bytes, None, Response]:
-            attempt, words = Attempt(route := route_of(verb)), wire.encode_request(verb, request)[0]
+            attempt = _ProvingAttempt(route := route_of(verb), self, deadline)
+            words = wire.encode_request(verb, request)[0]
             rest: Resumption[Request, Response] | None = None
             while True:
                 with attempt, _as_unavailable(verb, words), self.pool.connection(deadline, route) as connection:
@@ -144,7 +147,7 @@ class Calls:
 
         The first error ends it. Read it to its end, or close it.
         """
-        attempt = Attempt(route := route_of(verb))
+        attempt = _ProvingAttempt(route := route_of(verb), self, deadline)
         for group in batched_by_weight(requests, lambda it: len(_encoded(verb, it)), MAX_PIPELINED_BYTES):
             pending = collections.deque(self._resumption(verb, it) for it in group)
             while pending:
@@ -185,6 +188,24 @@ class Calls:
             if progress is not None:
                 progress(update)
         return parts.end
+
+
+class _ProvingAttempt(Attempt):
+    """Also repeats a request whose CID the node did not know to be within the limit, once that is proven."""
+
+    def __init__(self, route: Route, calls: Calls, deadline: Deadline) -> None:
+        super().__init__(route)
+        self._calls, self._deadline = calls, deadline
+        self._proven: set[tuple[str, str]] = set()
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> bool:
+        if not isinstance(error, errors.Unproven):
+            return super().__exit__(kind, error, trace)
+        cid, pool = str(error).partition(" ")[0], self._calls.pool
+        if (pool.address, cid) in self._proven:
+            return False
+        self._proven.add((pool.address, cid))
+        return self._calls.call(self._deadline, PROVE, ProofRequest(CID_WORD.decode(cid), pool.roots.latest()))
 
 
 def _encoded[Request](verb: Verb[Request, Any], request: Request, is_former: bool = False) -> bytes:

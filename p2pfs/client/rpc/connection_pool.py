@@ -11,17 +11,20 @@ lazy import ssl
 
 from p2pfs import errors
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.client.rpc.known_roots import KnownRoots
 from p2pfs.client.rpc.routes import NodeLost, Route
 from p2pfs.cluster.features import explain_unknown_verb
 from p2pfs.net.client_connection import Connection, connect, split_address
 from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol import wire
 from p2pfs.protocol.hello import HELLO, Greeting
+lazy from p2pfs.access.verbs import LIMIT
 lazy from p2pfs.client.rpc import known_nodes
 lazy from p2pfs.client.rpc.failure_detection import Watchdog, first_to_answer
 lazy from p2pfs.client.rpc.known_nodes import KnownNodes
 lazy from p2pfs.net.bulk_tls import BodyThreads
 lazy from p2pfs.net.tls import client_context_from_dir
+lazy from p2pfs.protocol.limits import Limit
 
 CONNECT_TIMEOUT_S = 10.0
 PROGRESS_TIMEOUT_S = 20.0
@@ -179,6 +182,9 @@ class Pool:
         self._first = self._current = named[0]
         self.max_idle = MAX_IDLE
         self.threads: BodyThreads | None = None
+        self.limit: Limit | None = None
+        """What a gateway limits its connections to."""
+        self.roots = KnownRoots()
         self._tls_dir = tls_dir
         if not self.is_local and tls_dir is None:
             raise errors.UsageError(
@@ -345,6 +351,9 @@ class Pool:
             with abort.watching(connection):
                 greeting = Greeting(wire.VERSION, "client", self._instance, int(time.time() * 1000))
                 connection.request(HELLO.name, *greeting)
+                connection.on_root = self.roots.add
+                if self.limit is not None:
+                    connection.call(LIMIT, self.limit)
                 if self._known is not None:
                     self._known.refresh(address, connection)
         except BaseException:
@@ -401,7 +410,7 @@ class AbortablePool(Pool):
 
     def __init__(self, pool: Pool) -> None:
         super().__init__(pool.address, pool._tls_dir, failover=False)
-        self._pool = pool
+        self._pool, self.roots = pool, pool.roots
         self._abort = _Abort()
 
     @property

@@ -23,8 +23,8 @@ class Route(enum.Enum):
 
 ROUTES = dict.fromkeys((
     "BLOCK", "CHUNKS", "DUMP", "ENCRYPTS", "EXPLAIN", "EXPORT", "FOLDER", "KEYS list", "LIST", "LISTOBJECTS",
-    "MIRRORS list", "MISSING", "NOTES", "OBJECTKEY", "PAGE", "PEERS", "PINS", "PREVIOUS", "RANGES", "READ", "READS",
-    "RESOLVE", "ROOM cluster", "SHARES list", "STAT", "STATOBJECT", "STATUS", "TOKEN", "VERSIONS",
+    "MIRRORS list", "MISSING", "NOTES", "OBJECTKEY", "PAGE", "PEERS", "PINS", "PREVIOUS", "PROVE", "RANGES", "READ",
+    "READS", "RESOLVE", "ROOM cluster", "SHARES list", "STAT", "STATOBJECT", "STATUS", "TOKEN", "VERSIONS",
 ), Route.REPEATABLE) | dict.fromkeys((
     "APPLY", "CONFLICTS discard", "CONFLICTS list", "CONFLICTS restore", "CONVERT", "CREATEBUCKET", "DELETEBUCKET",
     "FORGET", "GRANT", "KEYS create-restricted", "KEYS remove", "KMS export", "KMS exported", "KMS import", "KMS list",

@@ -171,7 +171,7 @@ def _pins(call: ApiCall) -> Page:
     return Page([PinRow._make(attrgetter(*PinRow._fields)(it)) for it in page.pins], page.next)
 
 
-ROUTES = (
+_ROUTES = (
     Route(
         "GET",
         "pins",
@@ -283,3 +283,5 @@ ROUTES = (
         201,
     ),
 )
+_OF_NAMES = ("pins", "versions/{name}", "stat/{ref}", "ls/{ref}", "files/{ref}", "restore/{ref}", "import")
+ROUTES = tuple(it._replace(admits_limited=it.path in _OF_NAMES) for it in _ROUTES)

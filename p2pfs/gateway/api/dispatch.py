@@ -61,7 +61,7 @@ def handle(ctx: RequestContext) -> Response:
         return _unrouted_method(ctx, [*routes, *(["HEAD"] if "GET" in routes else []), "OPTIONS"])
     route, path_arg = routes[method]
     if not (route.admits_keys and ctx.principal.access_key):
-        ctx.require(route.required)
+        ctx.require(route.required, route.admits_limited)
     query = _parse_query(route, ctx)
     body = None if route.json_body is None else read_body(ctx.request, route.json_body)
     if route.json_body is not None:

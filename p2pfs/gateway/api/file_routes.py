@@ -154,4 +154,5 @@ _ROUTES = (
         json_body=headers_and_tags.NewTags,
     ),
 )
-ROUTES = tuple(it._replace(admits_keys=True) for it in _ROUTES)
+_OF_PINS = ("folder", "file", "content", "archive", "history", "delete", "recover", "move")
+ROUTES = tuple(it._replace(admits_keys=True, admits_limited=it.path in _OF_PINS) for it in _ROUTES)

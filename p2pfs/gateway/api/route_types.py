@@ -104,6 +104,8 @@ class Route(NamedTuple):
     admits_keys: bool = False
     """Whether the handler authorizes access keys as S3 does, in place of `required`. Other routes refuse limited keys.
     """
+    admits_limited: bool = False
+    """See `RequestContext.require`. Other routes refuse limited tokens."""
 
     def match(self, segments: list[str]) -> str | None:
         """Return the placeholder's value ("" without one) if these segments are the route's path, or else None."""

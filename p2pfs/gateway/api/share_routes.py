@@ -46,14 +46,14 @@ def _at_this_host(call: ApiCall, share: Share) -> Share:
 ROUTES = (
     Route(
         "POST", "shares", Right.STORE, _create, "make a link that opens one file or folder without a login", Share,
-        status=201, json_body=NewShare,
+        status=201, json_body=NewShare, admits_limited=True,
     ),
     Route(
         "GET", "shares", Right.STORE, _list, "the share links that work, newest first; `store` sees only its own",
-        list[Share],
+        list[Share], admits_limited=True,
     ),
     Route(
         "DELETE", "shares/{id}", Right.STORE, _revoke, "revoke a share link; `store` may revoke only its own",
-        RevokedShare, (DRY_RUN,),
+        RevokedShare, (DRY_RUN,), admits_limited=True,
     ),
 )

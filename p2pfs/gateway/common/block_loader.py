@@ -10,7 +10,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.ttl_cache import TtlCache
+from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.streaming import PieceFactory, RangeBody
 from p2pfs.protocol import wire
 
@@ -25,22 +25,32 @@ _cache: TtlCache[bytes] = TtlCache(CACHE_BYTES)
 
 def load(node: NodeClient, cid: CID) -> bytes:
     """Return a block that the node has verified. Raises the same errors as `Downloads.block`."""
-    data = _cache.get(key := cid.multihash.hex()) or node.downloads.block(cid)
-    if len(data) <= MAX_CACHED_BLOCK_BYTES:
-        _cache.put(key, data, len(data), math.inf)  # also after a hit, so that the least recently used go first
+    data = (cached := _cache.get(_key(node, cid))) or node.downloads.block(cid)
+    if not (cached and node.limit):  # after a hit, so that the least recently used go first
+        _keep(node, cid, data)
     return data
+
+
+def _key(node: NodeClient, cid: CID) -> str:
+    return f"{cid.multihash.hex()} {node.limit!r}" if node.limit else cid.multihash.hex()
+
+
+def _keep(node: NodeClient, cid: CID, data: bytes) -> None:
+    """What a limit may read changes with the pins, so the node is soon asked again."""
+    if len(data) <= MAX_CACHED_BLOCK_BYTES:
+        _cache.put(key := _key(node, cid), data, len(key) + len(data), MAX_STALE_S if node.limit else math.inf)
 
 
 def prefetch(node: NodeClient, cids: Iterable[CID]) -> None:
     """Cache the branches among these with few requests. `load` fetches those that this misses, and reports errors."""
     wanted = [  # READS returns only raw blocks
         CID(RAW, cid.multihash) for cid in cids
-        if cid.codec == DAG_PB and not cid.is_identity and _cache.get(cid.multihash.hex()) is None
+        if cid.codec == DAG_PB and not cid.is_identity and _cache.get(_key(node, cid)) is None
     ]
     for first in range(0, len(wanted), BATCH_BLOCKS):
         with contextlib.suppress(errors.NotFound, errors.Unavailable, errors.Corrupt):
             for cid, data in node.downloads.small_blocks(wanted[first : first + BATCH_BLOCKS]).items():
-                _cache.put(cid.multihash.hex(), data, len(data), math.inf)
+                _keep(node, cid, data)
 
 
 class SmallBlock(NamedTuple):

@@ -54,7 +54,7 @@ class Checks(ABC):
 
 
 class AllowAll(Checks):
-    """For a token, whose role covers all content and is checked by each route, and a link, which the node resolves."""
+    """For a token, whose role each route checks and whose limit the node does, and a link, which the node resolves."""
 
     def may_show(self, name: str) -> bool:
         """Allow it."""

@@ -74,7 +74,7 @@ class Credentials:
         cache_key = SIBLINGS.cache_key(token)
         if (principal := self._tokens.get(cache_key)) is None:
             start_s, claims = now_s(), self._node.transport.call(VERIFYTOKEN, ByToken(token))
-            principal = Principal(claims.role, claims.id, claims.user, doubt=claims.doubt)
+            principal = Principal(claims.role, claims.id, claims.user, doubt=claims.doubt, limit=claims.limit)
             # A doubt grants nothing that a lease covers, and may have taken longer than one.
             lease_end_s = (now_s() if claims.doubt else start_s) + LOGIN_LEASE_S
             self._tokens.put_until(cache_key, principal, min(lease_end_s, now_s() + claims.expires - time.time()))

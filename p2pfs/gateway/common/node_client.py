@@ -20,9 +20,12 @@ from p2pfs.ledger.rows import Origin
 from p2pfs.net.bulk_tls import BodyThreads
 from p2pfs.pins.gateway_verbs import FIND_PIN, ExactPin
 from p2pfs.pins.verbs import PAGE, RESOLVE, ByRef, ListedPin, PageRequest
+from p2pfs.protocol.limits import Limit
 
 MAX_IDLE = 64
 """The maximum number of idle connections to the node that are kept between requests."""
+LIMITED_SHARE = 16
+"""The client of a limit has its own connections and caches, which are so many times smaller."""
 MAX_CACHED_PATHS = 4096
 FILE_CACHE_BYTES = 8 * 1024 * 1024
 ENTRY_OVERHEAD_BYTES = 512
@@ -53,17 +56,24 @@ class NodeClient(Client):
     origin: Origin | None = None
     """What events say about its changes. `CallerNode` sets this, and has the checks of what a caller may do."""
 
-    def __init__(self, address: str, threads: BodyThreads | None = None) -> None:
+    def __init__(self, address: str, threads: BodyThreads | None = None, limit: Limit | None = None) -> None:
+        """With a `limit`, the node treats it as a limited client."""
         super().__init__(address)
+        self.limit = self._calls.pool.limit = limit
+        share = LIMITED_SHARE if limit else 1
         self._calls.pool.threads = threads
-        self._calls.pool.max_idle = MAX_IDLE
-        self._path_cache: TtlCache[Resolved] = TtlCache(MAX_CACHED_PATHS)
-        self._file_cache: TtlCache[bytes] = TtlCache(FILE_CACHE_BYTES)
+        self._calls.pool.max_idle = MAX_IDLE // share
+        self._path_cache: TtlCache[Resolved] = TtlCache(MAX_CACHED_PATHS // share)
+        self._file_cache: TtlCache[bytes] = TtlCache(FILE_CACHE_BYTES // share)
         self.transport = Transport(self._calls, self._deadline)
         self.ledger = LedgerClient(self.transport)
         self.downloads = Downloads(self.transport)
         self.uploads = UploadClient(self.transport)
         self.master_keys = MasterKeyCache(self.transport)
+
+    def limited_to(self, limit: Limit) -> NodeClient:
+        """Return a client of the same node that shares nothing with this one."""
+        return NodeClient(self.address, self._calls.pool.threads, limit)
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF, reading only the blocks on its path. A REF that starts with a CID is cached briefly."""

@@ -76,12 +76,19 @@ class RequestContext:
     @property
     def role(self) -> str:
         """The caller's role, for the node to enforce, since the gateway's control socket has more rights."""
-        return self.principal.role
+        return "admin" if self.principal.limit else self.principal.role  # of the names that it may write
 
-    def require(self, right: Right) -> None:
-        """Require a right to the whole cluster. Raises IdentityRefused for a caller without a role, or Forbidden."""
+    def require(self, right: Right, admits_limited: bool = False) -> None:
+        """Require a right to the whole cluster. Raises IdentityRefused for a caller without a role, or Forbidden.
+
+        A handler that `admits_limited` tokens gets all that it shows through `node`, which keeps to their limit.
+        """
         principal = self.principal
         reason = rights.denial_reason(right, principal.cluster_rights)
+        if reason is not None and principal.limit:
+            if admits_limited and principal.may(right):
+                return
+            raise errors.Forbidden(f"this token may only {principal.limit}, among the pins")
         if reason is not None and principal.is_limited:
             raise errors.Forbidden("this access key reaches only buckets, not pins, CIDs or the cluster")
         if reason is not None and not principal.role:

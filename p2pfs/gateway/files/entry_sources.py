@@ -96,7 +96,8 @@ class Filter(NamedTuple):
 
 def visible_buckets(node: CallerNode, after: str = "") -> Iterator[BucketInfo]:
     """Yield the buckets that the caller may list, from this node's replica, so that pins never need a Raft leader."""
-    return (it for it in node.ledger.local_buckets(after) if node.checks.may_list_bucket(it.name))
+    found = () if node.limit else node.ledger.local_buckets(after)
+    return (it for it in found if node.checks.may_list_bucket(it.name))
 
 
 def buckets(node: CallerNode, selected: Filter, position: str, limit: int) -> Page:

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.buckets.folder_scan import MAX_WORK
+from p2pfs.buckets.folder_scan import MAX_WORK, subfolder_of
 from p2pfs.buckets.names import SCHEME
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.dag import entries_from
@@ -25,6 +25,7 @@ from p2pfs.gateway.files.entry_sources import (
     read_page,
 )
 from p2pfs.gateway.files.file_entries import BY_CID, FILE_MARK, FileRow, entry_row, is_folder, pin_name, relative_to
+from p2pfs.protocol.limits import Limit
 
 MAX_ROWS = 1000
 MAX_SORTED_ROWS = 2000
@@ -81,10 +82,14 @@ def list_folder(node: CallerNode, path: str, query: Query) -> Folder:
     selected = Filter(query.search, query.begins, "removed" if query.removed else "live", is_recursive)
     selected = selected._replace(is_grouped=query.grouped and query.removed and not query.search.strip())
     folder, found = _open(node, path, selected)
+    if node.limit and not node.limit.may_write(folder.pin or path):
+        folder = folder._replace(writable=False)
     if query.order == "name":
         rows, following = read_page(found, query.after, query.limit)
         if folder.kind == "prefix" and not (rows or following or query.after or is_recursive or query.begins):
             lookup.ask_others(node, path)
+        if node.limit and not (following or query.after or is_recursive or query.begins):
+            rows += _empty_folders(node.limit, path, rows)
         rows = _shown(path, rows)
         return folder._replace(rows=rows, next=following, total=None if query.after or following else len(rows))
     name, offset = decode_cursor(query.after or encode_cursor(query.order, "0"))
@@ -93,6 +98,12 @@ def list_folder(node: CallerNode, path: str, query: Query) -> Folder:
     rows, end = sorted(_shown(path, _read_all(found)), key=ORDERS[query.order]), int(offset) + query.limit
     following = encode_cursor(name, str(end)) if end < len(rows) else None
     return folder._replace(rows=rows[int(offset) : end], next=following, total=len(rows))
+
+
+def _empty_folders(limit: Limit, path: str, rows: list[FileRow]) -> list[FileRow]:
+    """Return the folders on the way to prefixes that have no pins yet, so that a first file can be uploaded there."""
+    below = {subfolder_of(it, "/", len(path)) for it in limit.write if it.startswith(path)}
+    return [FileRow("", it, "folder", "prefix") for it in sorted(below - {"", *(row.path for row in rows)})]
 
 
 def _shown(path: str, rows: list[FileRow]) -> list[FileRow]:

@@ -50,6 +50,8 @@ def in_bucket(node: CallerNode, path: str) -> InBucket | None:
         if node.principal.is_limited:
             raise errors.Forbidden(f"this access key reaches only buckets, whose paths begin with {SCHEME}BUCKET/")
         return None
+    if node.limit:
+        raise errors.Forbidden("a limited token has no buckets")
     name, key = split_name(name_in(path))
     if not key.isascii() and any("\ud800" <= char <= "\udfff" for char in key):
         raise errors.UsageError("a key must be valid UTF-8")

@@ -61,7 +61,7 @@ def _handle_with_headers(ctx: RequestContext, locate: Callable[[], tuple[Content
         elif request.method not in ("GET", "HEAD"):
             response = Response("this gateway is read-only\n", 405, headers={"Allow": headers.METHODS})
         else:
-            ctx.require(Right.READ)
+            ctx.require(Right.READ, admits_limited=True)
             requested = negotiate(request.args, request.headers.get("Accept", ""))
             address, is_immutable = locate()
             response = _respond(_IpfsRequest(ctx, address, requested, is_immutable))

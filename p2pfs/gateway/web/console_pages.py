@@ -117,6 +117,7 @@ def _console(principal: Principal) -> Asset:
     may = [str(it.name).lower() for it in (Right.READ, Right.STORE, Right.ADMINISTER) if principal.may(it)]
     may += [] if principal.is_anonymous else ["login"]
     scope = "prefix" if principal.prefix else "buckets" if principal.is_limited else "cluster"
+    scope = "names" if principal.limit else scope
     user, prefix = html.escape(principal.user or principal.access_key), html.escape(principal.prefix)
     page = _fill("index.html", may=" ".join(may), role=principal.role, scope=scope, user=user, prefix=prefix)
     return make_asset(page.encode(), _HTML)

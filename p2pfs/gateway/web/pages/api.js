@@ -6,7 +6,9 @@ const RETRY_MS = 3000;
 
 export const { prefix, role, scope, user } = document.body.dataset;
 // A limited access key reaches only buckets, and its role means what it does in S3.
+// A limited token reaches only some pins. Neither sees the cluster.
 export const isLimited = scope !== "cluster";
+export const hasPins = ["cluster", "names"].includes(scope);
 
 const has = (right) => document.body.dataset.may.split(" ").includes(right);
 const mayOverwrite = has("store") && !["backup", "restic"].includes(role);
@@ -14,9 +16,9 @@ const ACTIONS = {
   overwrite: mayOverwrite,
   restore: mayOverwrite,
   delete: isLimited ? mayOverwrite : has("administer"),
-  share: has("store") && !isLimited,
+  share: has("store") && hasPins,
   "manage keys": has("administer") && !isLimited,
-  "see buckets": scope !== "prefix",
+  "see buckets": ["cluster", "buckets"].includes(scope),
   "see cluster": !isLimited,
 };
 

@@ -1,6 +1,6 @@
 // The Files page: one folder of pins or objects. Its address holds the folder, search, order, page and previewed file.
 
-import { api, apiUrl, isLimited, may, useLoad, withQuery } from "./api.js";
+import { api, apiUrl, hasPins, may, useLoad, withQuery } from "./api.js";
 import { ChooseBucket } from "./bucket_choice.js";
 import { Button, Empty, Field, Form, IconButton, Loaded, SearchBox, toast } from "./components.js";
 import { Dialog, openDialog } from "./dialogs.js";
@@ -138,7 +138,7 @@ function Nothing({ view, folder }) {
         : folder.pin ? `Files deleted here remain in the earlier versions of ${folder.pin}.`
           : "Deleted files appear here for as long as they can be restored."}</p><//>`;
   }
-  if (isLimited && !view.path) {
+  if (!hasPins && !view.path) {
     return html`<${Empty} icon="bucket" title="This access key has no bucket yet">
       ${may("store") && may("see buckets") && html`<p>Create one under <a href="/buckets">Buckets</a>.</p>`}<//>`;
   }
@@ -185,12 +185,12 @@ export default function Files({ query }) {
   return html`
     <header class="page-header">
       <${Heading} path=${path} />
-      ${may("store") && (path || !isLimited) && html`<div class="buttons">
+      ${may("store") && (path || hasPins) && html`<div class="buttons">
         <${Button} icon="new-folder" disabled=${folder?.writable === false} onClick=${() => openDialog(NewFolder, { path })}>New folder<//>
         <${UploadControls} path=${path} disabled=${folder?.writable === false} />
       </div>`}
     </header>
-    ${may("store") && !isLimited && !/^(s3|ipfs):\/\//.test(path) && html`<${PinNote} />`}
+    ${may("store") && hasPins && !/^(s3|ipfs):\/\//.test(path) && html`<${PinNote} />`}
     <section id="files" class="card flush" aria-label="Contents">
       ${selected.length
         ? html`<${Selection} view=${view} folder=${folder} rows=${selected} clear=${() => setChosen(new Set())} />`

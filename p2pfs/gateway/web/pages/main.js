@@ -1,6 +1,6 @@
 // The frame around every page: the navigation, the verdict, and the page that the address names.
 
-import { errorOf, isLimited, isLoggedIn, loginUrl, may, role, useLoad, user } from "./api.js";
+import { errorOf, hasPins, isLimited, isLoggedIn, loginUrl, may, role, useLoad, user } from "./api.js";
 import { Empty, ErrorNote, Loaded, toast, Toasts } from "./components.js";
 import { closeDialogs, Dialogs } from "./dialogs.js";
 import { Icon } from "./icons.js";
@@ -70,8 +70,8 @@ function Console() {
     <main id="main" ref=${main} tabindex="-1" data-page=${page}>
       ${page !== "overview" && !isLimited && html`<${VerdictNotice} />`}
       ${isAllowed(page) ? html`<${Page} key=${page} page=${page} rest=${rest} query=${query} />`
-        : isLimited ? html`<${Empty} icon="lock" title="Your access key does not include this page">
-          <p>It opens the <a href="/files">files</a> in its buckets.</p><//>`
+        : isLimited ? html`<${Empty} icon="lock" title="Your ${hasPins ? "token" : "access key"} does not include this page">
+          <p>It opens the <a href="/files">files</a> in its ${hasPins ? "folders" : "buckets"}.</p><//>`
         : html`<${Empty} icon="lock" title="Your role does not include this page">
           <p>On the machine of the node, <code>p2pfs-cli web</code> prints a link that logs you in.</p><//>`}
     </main>
