@@ -67,7 +67,13 @@ class StatHandlers:
             entry = dag.Description("file", size)
         else:
             entry = self.reader.entry(resolved.cid)
+            self._name_root(resolved)
         return Resolved(resolved.cid, *entry, resolved.trail, is_object=resolved.row_key is not None)
+
+    def _name_root(self, resolved: ResolvedRef) -> None:
+        """A client may have the branches in its own cache, and ask for what is below them next."""
+        if not resolved.cid.is_leaf:
+            self.reach.follow(resolved.trail[0], [resolved.cid])
 
     @handles(verbs.LIST, admits_limited=True)
     def list_entries(self, session: Session, request: ByRef) -> None:
@@ -104,6 +110,7 @@ class StatHandlers:
     def _describe(self, resolved: ResolvedRef) -> Stat:
         cid, branch = resolved.cid, self.fetcher.branch
         kind, size, mode, mtime = self.reader.entry(cid)
+        self._name_root(resolved)
         blocks, stored_bytes = self.reader.totals(cid)
         pins = self.catalog.run(self.catalog.catalog.find_cid, cid)
         names = [pin.name for pin in pins]

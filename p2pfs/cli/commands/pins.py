@@ -1,6 +1,5 @@
 """Implements the commands for stored names: `stat`, `df`, `rm`, `restore` and `explain`."""
 
-import collections
 import shlex
 from collections.abc import Iterable, Iterator
 

@@ -154,7 +154,7 @@ def test_she_prunes_removes_and_restores(site: Site) -> None:
 def test_she_copies_a_dataset_by_car_and_without_sending_it(site: Site) -> None:
     site.alice.export_car("datasets/set", file := io.BytesIO())
     (root,) = site.alice.import_car(io.BytesIO(file.getvalue()), name="nlp/imported").roots
-    copy = site.alice.store(site.nodes.folder / "set", name="nlp/copy")
+    copy = site.alice.store(site.nodes.folder / "set", name="nlp/copy", like="datasets/set")
     assert (copy.cid, copy.new_bytes) == (root.cid, 0)
     assert {it.name for it in site.alice.remove(root.cid)} == {"nlp/imported", "nlp/copy"}
     with pytest.raises(errors.Forbidden, match="datasets/set"):
@@ -530,6 +530,14 @@ def test_http_has_no_way_to_his_content(site: Site) -> None:
 
 
 # --- another node ------------------------------------------------------------------------------------
+
+def test_a_get_needs_no_branch_from_the_node_that_is_in_the_users_cache(site: Site, tmp_path: Path) -> None:
+    files = files_of("cached")
+    site.admin.store(write_tree(tmp_path / "source", files), name="datasets/cached")
+    shutil.rmtree(site.admin.get("datasets/cached", tmp_path / "copy"))  # the cache goes by the target's path
+    with site.client("alice", 1) as alice:
+        assert read_tree(alice.get("datasets/cached", tmp_path / "copy")) == files
+
 
 def test_reads_below_a_root_go_on_at_a_node_that_has_never_seen_them(site: Site, tmp_path: Path) -> None:
     files, nodes = files_of("failover"), site.nodes
