@@ -12,6 +12,9 @@ from p2pfs.catalog.reader import PinSearch
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.protocol.limits import EVERYTHING, Limit
 
+MAX_SORTED = 4000
+"""So many pins within a limit are found by name and sorted for each page. For more, the listing passes the others."""
+
 
 def limited_view(catalog: ReplicatedCatalog, limit: Limit) -> ReplicatedCatalog:
     """Return the view for one request."""
@@ -39,12 +42,12 @@ class LimitedReader(PinSearch):
 
     def __init__(self, whole: PinSearch, prefixes: tuple[str, ...]) -> None:
         super().__init__(whole.path)
-        self._whole = whole
+        self._whole, self._prefixes = whole, prefixes
         self._ranges = sorted(bounds for it in prefixes for bounds in ((it[:-1], it[:-1] + "\1"), (it, it[:-1] + "0")))
         """Each name that it has is from the first of a pair up to the second. No name has a control character."""
         # The plus keeps SQLite at the index that the query was written for.
         within = " OR ".join(f"+name >= {_quoted(low)} AND +name < {_quoted(high)}" for low, high in self._ranges)
-        table = f"WITH pins AS NOT MATERIALIZED (SELECT * FROM main.pins WHERE {within or 'FALSE'})"
+        table = f"WITH pins AS NOT MATERIALIZED (SELECT * FROM main.pins WHERE {within})"
         self._db = cast(sqlite3.Connection, _Prefixed(whole, table))
 
     def names_from(self, start: str, count: int, is_removed: bool = False) -> list[str]:
@@ -54,6 +57,27 @@ class LimitedReader(PinSearch):
             if start < high and len(names) < count:
                 names += (it for it in self._whole.names_from(max(start, low), count, is_removed) if it < high)
         return names[:count]
+
+    def names_with_prefix(self, prefix: str, limit: int) -> list[str]:
+        """See `CatalogReader.names_with_prefix`."""
+        names = [it[:-1] for it in self._prefixes if it[:-1].startswith(prefix) and self.find_name(it[:-1])]
+        for folder in self._prefixes:
+            if folder.startswith(prefix) or prefix.startswith(folder):
+                names += self._whole.names_with_prefix(max(folder, prefix), limit)
+        names.sort()
+        return list(dict.fromkeys(names[:limit] + names[-1:]))
+
+    def _next_live(self, after: Pin | None, count: int) -> tuple[str, tuple[Any, ...]]:
+        where, args = super()._next_live(after, count)
+        own = " UNION ALL ".join(
+            "SELECT cid, name, stamp, removed FROM main.pins INDEXED BY pins_by_name "
+            f"WHERE NOT removed AND name >= {_quoted(low)} AND name < {_quoted(high)}" for low, high in self._ranges
+        )
+        with self._errors():
+            if self._db.execute(f"SELECT 1 FROM ({own}) LIMIT 1 OFFSET {MAX_SORTED}").fetchone():
+                return where, args
+        page = f"SELECT cid, name FROM ({own}) WHERE {where} ORDER BY stamp DESC, cid, name LIMIT ?"
+        return f"(cid, name) IN ({page})", (*args, count)
 
     def set_meta(self, key: str, value: str) -> None:
         """See `CatalogReader.set_meta`."""

@@ -70,7 +70,12 @@ class CatalogReader:
 
         Pins that change during paging move to the front, so none appears twice and no unchanged pin is skipped.
         """
-        return self._page("NOT removed", (), after, limit)
+        where, args = self._next_live(after, limit)
+        return self._select(f"{where} {_NEWEST_FIRST}", *args, limit)
+
+    def _next_live(self, after: Pin | None, count: int) -> tuple[str, tuple[Any, ...]]:
+        """Return a WHERE clause, with its arguments, that has at least the next `count` live pins."""
+        return _after("NOT removed", (), after)
 
     def named(self, name: str, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
         """Return a page of the live pins with a name, newest first. `after` is as for `pins`."""
@@ -94,7 +99,7 @@ class CatalogReader:
         however few pins match.
         """
         pattern = pattern.replace("[!", "[^")  # convert the shell's negation to SQLite's
-        where, args = _after("NOT removed", (), after)
+        where, args = self._next_live(after, count)
         query = f"SELECT {_ROW}, {_VERSIONS} FROM (SELECT * FROM pins WHERE {where} {_NEWEST_FIRST}) AS row"
         with self._errors():
             rows = (
@@ -107,8 +112,8 @@ class CatalogReader:
         """Return the first `limit` live pin names with this prefix, plus the last, which gives their common prefix."""
         if not _is_text(prefix):
             return []
-        matching = "FROM pins WHERE NOT removed AND name > '' AND name >= ? AND name < ? ORDER BY name"
-        bounds = prefix, f"{prefix}\U0010ffff"
+        matching = "FROM pins WHERE NOT removed AND name >= ? AND name < ? ORDER BY name"
+        bounds = prefix or "\0", f"{prefix}\U0010ffff"  # of two lower bounds, SQLite would seek to only one
         with self._errors():
             first = self._db.execute(f"SELECT DISTINCT name {matching} LIMIT ?", (*bounds, limit)).fetchall()
             last = self._db.execute(f"SELECT name {matching} DESC LIMIT 1", bounds).fetchall()

@@ -1,4 +1,4 @@
-"""Login with an access key in Debian's Chromium, and what the console offers each kind of key."""
+"""Login with an access key in Debian's Chromium, and what the console offers each kind of key or limit."""
 
 from pathlib import Path
 
@@ -8,6 +8,7 @@ pytest.importorskip("selenium")
 
 from devtools.harness.browser import Browser
 from devtools.harness.s3 import ACCESS, SECRET
+from p2pfs import Client
 from tests.cluster.console.console_page import Page, driver, pytestmark  # noqa: F401 - a fixture and marks
 from tests.cluster.console.key_site import Site, site  # noqa: F401 - a fixture
 
@@ -65,3 +66,24 @@ def test_each_key_is_offered_what_it_may_do(site: Site, driver: Browser, tmp_pat
     driver.delete_all_cookies()  # as when it expires
     page.press("Removed")
     page.wait_text("h1", "Log in to p2pfs")
+
+
+def test_a_limited_token_fills_its_empty_project(site: Site, driver: Browser, tmp_path: Path) -> None:
+    page = Page(site.node, driver)
+    site.bucket("elsewhere")
+    with Client(site.node.control) as client:
+        driver.get(f"{site.origin}/login?token={client.token(write='nlp', expires_s=600).token}")
+    driver.get_log("browser")
+    driver.get(f"{site.origin}/")
+    page.wait_text("#files", "nlp")
+    assert page.text("#side nav") == "Files Share links" and "elsewhere" not in page.text("#files")
+    page.press("nlp")
+    page.wait_text("#files", "This folder is empty")
+    (tmp_path / "new.txt").write_text("a first file")
+    page.element("#pick-files").send_keys(str(tmp_path / "new.txt"))
+    page.press("new.txt", "#files")
+    page.wait_text("#preview", "a first file")
+    page.press("Details and versions", "#preview")
+    page.wait_text(".versions", "current")
+    assert "Where it is stored" not in page.text("dialog")
+    assert driver.get_log("browser") == []  # a refused request or event stream would be there

@@ -35,7 +35,7 @@ def test_format_is_stable() -> None:
     assert sign_raw(b"\x01\x01") == TEXT
 
 
-@pytest.mark.parametrize("head", [b"\x03\x01", b"\x01\x03"])
+@pytest.mark.parametrize("head", [b"\x03\x01", b"\x01\x04"])
 def test_unknown_version_or_role_is_rejected(head: bytes) -> None:
     with pytest.raises(errors.IdentityRefused):
         tokens.verify([KEY], sign_raw(head), 0)

@@ -96,7 +96,7 @@ function Details({ row: opened, close }) {
     ]} />
     ${row.kind === "object" && !row.removed && isLoggedIn() && html`<${Metadata} row=${row} />`}
     ${hasHistory && html`<${Versions} path=${row.path} close=${close} />`}
-    ${row.cid && !row.removed && html`<${Placement} key=${row.cid} row=${row} />`}
+    ${row.cid && !row.removed && may("see cluster") && html`<${Placement} key=${row.cid} row=${row} />`}
   <//>`;
 }
 

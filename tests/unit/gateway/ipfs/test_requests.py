@@ -83,7 +83,7 @@ def test_huge_directory_is_listed_unsorted(monkeypatch: pytest.MonkeyPatch) -> N
     leaf = raw(b"x")
     folder = node([(leaf.cid, name, 1) for name in (b"B", b"a", b"c")], b"\x08\x01")
     store: Any = BlockDict([folder, leaf])
-    store.downloads = store
+    store.downloads, store.limit = store, None
     for limit, order in ((3, "aBc"), (2, "Bac")):
         monkeypatch.setattr(html_pages, "MAX_SORTED_ENTRIES", limit)
         page = html_pages.render_listing(store, folder.cid, ContentPath("/ipfs/x", folder.cid), 1).decode()
