@@ -13,7 +13,7 @@ from p2pfs.client.part_files import local_path
 from p2pfs.client.rpc.routes import Route
 from p2pfs.formats.crypt import is_link, without_key
 from p2pfs.formats.stripes.status_records import Backlog
-from p2pfs.protocol.limits import LIMITED
+from p2pfs.protocol.limits import LIMITED, requested
 from p2pfs.protocol.verbs import Tick
 from p2pfs.transfers.verbs import TRANSFERS, Transfer
 lazy from p2pfs.access import verbs as access
@@ -153,6 +153,7 @@ class AdminApi(ClientBase):
         operator's own certificate authority; also UsageError, Forbidden.
         """
         wanted = access.GrantRequest(name, role, int(check_finite(expires_s)), "", _prefixes(read), _prefixes(write))
+        requested(role, wanted.read, wanted.write)  # a mistake needs no node, and no directory
         return client_certificate.grant(self._calls, self._deadline(), wanted, local_path(path))
 
     def invite(self, *, lasts_s: float = 3600.0, once: bool = False) -> Invited:
