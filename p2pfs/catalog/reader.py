@@ -70,7 +70,12 @@ class CatalogReader:
 
         Pins that change during paging move to the front, so none appears twice and no unchanged pin is skipped.
         """
-        return self._page("NOT removed", (), after, limit)
+        where, args = self._next_live(after, limit)
+        return self._select(f"{where} {_NEWEST_FIRST}", *args, limit)
+
+    def _next_live(self, after: Pin | None, count: int) -> tuple[str, tuple[Any, ...]]:
+        """Return a WHERE clause, with its arguments, that has at least the next `count` live pins."""
+        return _after("NOT removed", (), after)
 
     def named(self, name: str, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
         """Return a page of the live pins with a name, newest first. `after` is as for `pins`."""
@@ -94,7 +99,7 @@ class CatalogReader:
         however few pins match.
         """
         pattern = pattern.replace("[!", "[^")  # convert the shell's negation to SQLite's
-        where, args = _after("NOT removed", (), after)
+        where, args = self._next_live(after, count)
         query = f"SELECT {_ROW}, {_VERSIONS} FROM (SELECT * FROM pins WHERE {where} {_NEWEST_FIRST}) AS row"
         with self._errors():
             rows = (
@@ -107,8 +112,8 @@ class CatalogReader:
         """Return the first `limit` live pin names with this prefix, plus the last, which gives their common prefix."""
         if not _is_text(prefix):
             return []
-        matching = "FROM pins WHERE NOT removed AND name > '' AND name >= ? AND name < ? ORDER BY name"
-        bounds = prefix, f"{prefix}\U0010ffff"
+        matching = "FROM pins WHERE NOT removed AND name >= ? AND name < ? ORDER BY name"
+        bounds = prefix or "\0", f"{prefix}\U0010ffff"  # of two lower bounds, SQLite would seek to only one
         with self._errors():
             first = self._db.execute(f"SELECT DISTINCT name {matching} LIMIT ?", (*bounds, limit)).fetchall()
             last = self._db.execute(f"SELECT name {matching} DESC LIMIT 1", bounds).fetchall()
@@ -196,6 +201,13 @@ class CatalogReader:
     def find_cid(self, cid: CID) -> list[Pin]:
         """Return all live pins of a root, newest first."""
         return self._select("cid = ? AND NOT removed ORDER BY stamp DESC, name", cid.encode())
+
+    def is_root(self, cid: CID, removed_since_ms: int | None = None) -> bool:
+        """Return whether a live pin has this root, or with `removed_since_ms` one that was removed since then."""
+        where, args = "NOT removed", tuple[int, ...]()
+        if removed_since_ms is not None:
+            where, args = "removed AND (stamp >= ? OR expires >= ?)", (stamp_of(removed_since_ms), removed_since_ms)
+        return bool(self._select(f"cid = ? AND {where} LIMIT 1", cid.encode(), *args))
 
     def find_sha256(self, digest: str) -> Pin | None:
         """Return the newest live pin of a file whose content has this SHA-256 (lowercase hex)."""
@@ -420,7 +432,7 @@ class PinSearch(CatalogReader):
         where = f"cid BETWEEN ? AND ? AND {_STATES[removed]} AND {_NO_OBJECT}"
         if endings:
             where = f"substr(cid, -{ENDING_BYTES}) IN ({', '.join('?' * len(endings))}) AND {where}"
-        table = "pins INDEXED BY sqlite_autoindex_pins_1"
+        table = "main.pins INDEXED BY sqlite_autoindex_pins_1"
         with self._errors():
             last = self._db.execute(
                 f"SELECT cid FROM {table} WHERE cid BETWEEN ? AND ? ORDER BY cid LIMIT 1 OFFSET ?", (low, high, count)
