@@ -84,7 +84,8 @@ class Marker:
         self._view = view
         self._add = add
         self._is_paced, self._rested_at = is_paced, time.monotonic()
-        self._visited: dict[tuple[Multihash, bool, bool, bool], int] = {}
+        self._visited: dict[tuple[int, Multihash, bool, bool, bool], int] = {}
+        """The same bytes can have other links under another codec."""
         self._on_stripes = on_stripes
         """Called in a native thread, for each block of a map."""
         self.unreadable: list[CID] = []
@@ -132,7 +133,7 @@ class Marker:
         pending, is_readable = [root], True
         while pending:
             cid = pending.pop()
-            key = cid.multihash, need.has_parity, need.has_stripes, need.is_map
+            key = cid.codec, cid.multihash, need.has_parity, need.has_stripes, need.is_map
             if self._visited.get(key, -1) >= need.replicas:
                 continue
             self._visited[key] = need.replicas

@@ -12,7 +12,7 @@ from p2pfs.catalog.pins import Pin
 from p2pfs.disks.buffers import BufferPool
 from p2pfs.disks.index.live_block import LiveBlock
 from p2pfs.disks.index.live_table import LiveTable
-from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
+from p2pfs.formats.ipld.cid import CID, DAG_JSON, DAG_PB, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash, shard_of
 from p2pfs.protocol import wire
 from p2pfs.repair.audit.audit_report import AuditReport
@@ -157,6 +157,17 @@ def test_visited_set_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
         walk.mark([pin(number)._replace(cid=CID(DAG_PB, pin(number).cid.multihash))])
         assert len(walk._visited) <= 4
     assert len(walk.unreadable) == len({live.block for live in found}) == 20
+
+
+@pytest.mark.parametrize("codecs", [(DAG_PB, DAG_JSON), (DAG_JSON, DAG_PB)])
+def test_a_block_is_followed_under_each_codec(codecs: tuple[int, int]) -> None:
+    leaf, found, store = pin(0).cid, list[LiveBlock](), cast(Any, EmptyStore())
+    both = b"\n{" + f'"leaf":{{"/":"{leaf}"}}}}'.encode().ljust(ord("{"))  # dag-pb without links, and JSON with one
+    store.branch = lambda cid: both
+    walk = Marker(store, store, memoryview(bytearray(1)), found.extend, is_paced=False)
+    walk.mark([pin(1)._replace(cid=CID(it, multihash(SHA2_256, both))) for it in codecs])
+    assert not walk.unreadable
+    assert leaf.multihash in {it.block for it in found}
 
 
 def test_damaged_catalog_forces_another_walk(tmp_path: Path) -> None:
