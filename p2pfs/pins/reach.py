@@ -4,10 +4,11 @@
 links from such a root to it. The codec is part of a CID: a file whose bytes look like a directory opens nothing.
 """
 
+import collections
 import contextlib
 import hashlib
 import itertools
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors, green
@@ -23,6 +24,8 @@ GENERATION = 200_000
 """A node remembers at least so many blocks, and at most twice as many, at 130 bytes each."""
 MIN_AHEAD, MAX_AHEAD = 1000, GENERATION // 2
 """A search goes on for as long as it has taken, within these bounds: a download needs the next blocks soon."""
+MAX_BEHIND = GENERATION // 4
+"""Of the blocks that a search has passed. One search must not displace what the last has proven for the same batch."""
 MAX_PREVIOUS_BLOCKS, MAX_PREVIOUS_BRANCHES = GENERATION // 2, 2000
 """How much of its previous version a store can reuse wherever it has moved."""
 _BLOCKS_PER_TURN = 1000
@@ -139,7 +142,9 @@ class LimitedReach(Reach):
         """See `Reach.follow_version`."""
         branches = 0
         with contextlib.suppress(errors.P2pfsError):  # the client then sends more
-            for block in itertools.islice(self._walk(self._required([root])[0]), MAX_PREVIOUS_BLOCKS):
+            proof = self._required([root])[0]
+            for block in itertools.islice(self._walk(proof.cid), MAX_PREVIOUS_BLOCKS):
+                self._followed.put(self._key(block.cid), proof.root)
                 if (branches := branches + block.is_branch) > MAX_PREVIOUS_BRANCHES:
                     break
 
@@ -151,23 +156,30 @@ class LimitedReach(Reach):
         """See `Reach.search`. Raises Unavailable if it may be below a branch that is out of reach."""
         keys, failure = set(map(self._key, _forms(wanted))), None
         for proof in [] if self._prove([wanted]) else list(self._prove(roots).values()):
-            walk = self._walk(proof)
             try:
-                count = next((count for count, it in enumerate(walk, 1) if self._key(it.cid) in keys), 0)
+                for cid in self._around(keys, proof.cid):
+                    self._followed.put(self._key(cid), proof.root)
             except (errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed) as error:
-                count, failure = 0, error if isinstance(error, errors.Unavailable) else failure
-            if count:
-                with contextlib.suppress(errors.P2pfsError):
-                    for _ in itertools.islice(walk, min(max(count, MIN_AHEAD), MAX_AHEAD)):
-                        pass
+                failure = error if isinstance(error, errors.Unavailable) else failure
+            if self._remembered(wanted) and self._prove([wanted]):
                 break
         if not (is_found := bool(self._prove([wanted]))) and failure is not None:
             raise failure
         return is_found
 
-    def _walk(self, start: _Proof) -> Iterator[dag.WalkedBlock]:
-        for count, block in enumerate(dag.walk(self._load, start.cid), 1):
-            self._followed.put(self._key(block.cid), start.root)
+    def _around(self, keys: Container[bytes], start: CID) -> Iterator[CID]:
+        """Yield the first block that has one of these keys, with those before and after it, or else nothing."""
+        walk, passed = self._walk(start), collections.deque[CID](maxlen=MAX_BEHIND)
+        for count, block in enumerate(walk, 1):
+            passed.append(block.cid)
+            if self._key(block.cid) in keys:
+                yield from passed
+                with contextlib.suppress(errors.P2pfsError):
+                    yield from (it.cid for it in itertools.islice(walk, min(max(count, MIN_AHEAD), MAX_AHEAD)))
+                return
+
+    def _walk(self, start: CID) -> Iterator[dag.WalkedBlock]:
+        for count, block in enumerate(dag.walk(self._load, start), 1):
             if not count % _BLOCKS_PER_TURN:
                 green.sleep(0)
             yield block
