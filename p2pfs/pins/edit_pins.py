@@ -166,7 +166,7 @@ class EditHandlers:
             pin = catalog.run(catalog.catalog.record, (request.version, name))
         else:
             pin = catalog.run(catalog.catalog.find_name, name)
-        if pin is None:
+        if pin is None or not self.reach.readable([pin.cid]):  # a tombstone outlasts the trash
             raise errors.NotFound(f"{name[:200]!r} has no such version")
         if request.base is not None and pin.cid != request.base:
             raise errors.Refused(f"{name!r} got another version in the meantime; try again")

@@ -135,8 +135,8 @@ class StoreHandlers:
     @handles(verbs.IMPORT, admits_limited=True)
     def import_car(self, session: Session, options: StoreOptions) -> Imported:
         """Send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
-        if options.keep is not None or options.expires_s is not None or options.notes:
-            raise errors.UsageError("IMPORT has no options keep, expires_s and notes")
+        if options.keep is not None or options.expires_s is not None or options.notes or options.dry_run:
+            raise errors.UsageError("IMPORT has no options keep, expires_s, notes and dry_run")
         self._check_name(session, options.name)
         self.catalog.check_space()
         policy = self.policies.requested_policy(options.parity, options.replicas)
@@ -146,7 +146,7 @@ class StoreHandlers:
             policy = Redundancy.of_replicas(policy.replicas)
         if policy.is_coded and options.parity:
             self.policies.require_capacity(policy)
-        upload = self.uploads.open_upload(policy, chunker=options.chunker, hash=options.hash, dry_run=options.dry_run)
+        upload = self.uploads.open_upload(policy, chunker=options.chunker, hash=options.hash)
         ingest = intake.ingest = upload.ingest
         sent: dict[Multihash, int] | None = None if self.reach is EVERYWHERE else {}
         with ingest_progress(session, ingest), upload:

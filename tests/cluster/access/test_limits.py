@@ -21,6 +21,7 @@ from devtools.harness.cluster import CLI, Cluster, free_port, run, wait_until
 from p2pfs import Client, errors
 from p2pfs.access.verbs import LIMIT
 from p2pfs.client.rpc.request_stream import open_request
+from p2pfs.client.upload import send
 from p2pfs.formats.delta import FileRanges
 from p2pfs.formats.ipld import car
 from p2pfs.formats.ipld.cid import CID, DAG_JSON, DAG_PB, RAW
@@ -285,6 +286,14 @@ def test_equal_content_tells_nothing_and_stays_his(site: Site) -> None:
     assert site.bob.stat(stored.cid).pins == ["vision/tree"]
 
 
+def test_an_import_without_writes_does_not_tell_what_he_has(site: Site) -> None:
+    for data in (SECRET, b"nobody's"):
+        cid, alice = CID(RAW, b"\x12\x20" + hashlib.sha256(data).digest()), site.alice
+        file, options = car.header([cid]) + car.frame(cid, data) + data, verbs.StoreOptions("nlp/dry", dry_run=True)
+        with pytest.raises(errors.UsageError, match="dry_run"):
+            send.import_car(alice._calls, io.BytesIO(file), options, alice._deadline(), None)
+
+
 def secret_of_bob(site: Site) -> tuple[CID, CID]:
     """Return a directory and a file in it that no other test gives to Alice."""
     tree = write_tree(site.nodes.folder / "private", {"file": b"never hers"})
@@ -373,6 +382,8 @@ def test_her_access_ends_with_the_trash_although_he_keeps_the_content(site: Site
     for cid in (file, root):
         with pytest.raises(errors.Unproven):
             b"".join(site.alice.read(cid))
+    with as_gateway(site) as gateway, pytest.raises(errors.NotFound, match="no such version"):
+        gateway._call(gateway_verbs.REPIN, gateway_verbs.RepinRequest("nlp/lent", "admin", version=root))
 
 
 def test_tokens_and_links_reach_no_further_and_end_no_later(site: Site) -> None:
