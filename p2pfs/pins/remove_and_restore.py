@@ -129,6 +129,8 @@ class RemoveHandlers:
         """Pin again the newest removed version of a name, or every removed pin of a CID."""
         with contextlib.ExitStack() as until_pinned:
             records = session.limit.writable(self.versions.find_to_restore(request.ref), attrgetter("name"))
+            if not self.resolver.reach.readable([records[0].cid]):  # only others may be keeping its blocks
+                raise errors.NotFound(f"{request.ref[:200]!r} is no longer in the trash")
             records = self._with_stripes(session, records, until_pinned)
             upload = self.uploads.open_upload(Redundancy.of_replicas(max(pin.replicas for pin in records)))
             with ingest_progress(session, upload.ingest), upload:

@@ -19,7 +19,7 @@ from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.stripes.rules.survival import weakest
 from p2pfs.content.upload import Upload, Uploads
 from p2pfs.disk_health.reports import DiskReports
-from p2pfs.formats.ipld import branch, car, dag
+from p2pfs.formats.ipld import car, dag
 from p2pfs.formats.ipld.balanced import Block, DagLink
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, code_of, digest_of
@@ -180,21 +180,19 @@ class StoreHandlers:
         )
 
     def _require_complete(self, roots: Iterable[CID], sent: Container[Multihash]) -> None:
-        """Raise Forbidden if a CAR only names a block. A limited caller's pin would then reach what is not its own.
-
-        `dag.walk` would not do: it parses a block once, and the same bytes can have other links under another codec.
-        """
-        pending = list(seen := set(roots))
-        while pending:
-            if not (cid := pending.pop()).is_identity and cid.multihash not in sent:
+        """Raise Forbidden if a CAR only names a block. A limited caller's pin would then reach what is not its own."""
+        def require(cid: CID) -> None:
+            if cid.multihash not in sent:
                 raise errors.Forbidden(f"the CAR lacks the block {cid}; with a limit, it must have all of them")
-            if not cid.is_leaf:
-                links = {it for it, _ in dag.children(cid, branch.fetch(self.stripes.fetcher.branch, cid))} - seen
-                seen |= links
-                pending += links
-                if len(pending) > dag.MAX_PENDING or len(seen) > dag.MAX_BLOCKS:
-                    raise errors.Malformed(f"the CAR has too many links below {cid}")
-                green.sleep(0)
+
+        def load(cid: CID) -> bytes:
+            require(cid)
+            green.sleep(0)
+            return self.stripes.fetcher.branch(cid)
+
+        for root in roots:
+            for block in dag.walk(load, root):
+                require(block.cid)
 
     def _pin_for_root(self, upload: Upload, root: CID, options: StoreOptions) -> tuple[Pin, ImportedRoot]:
         """Raises NotFound if the root's DAG is incomplete, and Malformed if a pin cannot represent its size."""

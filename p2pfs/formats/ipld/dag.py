@@ -12,7 +12,7 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.formats.ipld import branch, dag_cbor_json, hamt
 from p2pfs.formats.ipld.branch import BlockLoader
-from p2pfs.formats.ipld.cid import CID, DOCUMENT_CODECS
+from p2pfs.formats.ipld.cid import CID, DAG_PB, DOCUMENT_CODECS
 from p2pfs.formats.ipld.dagpb import PBLink
 from p2pfs.formats.ipld.directory import DirEntry, quote_name
 from p2pfs.formats.ipld.multihash import Buffer, Multihash, digest_of
@@ -333,10 +333,10 @@ def walk(load: BlockLoader, root: CID, root_bytes: int = 0) -> Iterator[WalkedBl
     """Yield every block of a DAG once per multihash, root first, depth first in link order.
 
     Leaves are not loaded; `root_bytes` is the size reported for a raw root. Identity CIDs are skipped, but their links
-    are followed. A block that is linked both as raw and as dag-pb may be yielded twice, the second time as a branch.
+    are followed. A block that is linked with several codecs may be yielded for each, since each finds other links.
     """
     leaves: set[Multihash] = set()
-    branches: set[Multihash] = set()
+    branches: set[Multihash | CID] = set()
     # (CID, size claimed by the parent, directory depth, depth within the file)
     stack: list[tuple[CID, int, int, int]] = [(root, root_bytes, 0, 0)]
     while stack:
@@ -347,13 +347,13 @@ def walk(load: BlockLoader, root: CID, root_bytes: int = 0) -> Iterator[WalkedBl
                 leaves.add(mh)
                 yield WalkedBlock(cid, False, size)
             continue
-        if mh in branches:
+        if (key := _branch_key(cid)) in branches:
             continue
         if path_depth > MAX_PATH_DEPTH or file_depth >= MAX_FILE_DEPTH:
             raise errors.Malformed(
                 f"{root} is nested too deep: over {MAX_PATH_DEPTH} directories or {MAX_FILE_DEPTH} branches of a file"
             )
-        branches.add(mh)
+        branches.add(key)
         if len(leaves) + len(branches) > MAX_BLOCKS:
             raise errors.Malformed(f"{root} has more than {MAX_BLOCKS} blocks")
         block = branch.fetch(load, cid)
@@ -362,10 +362,14 @@ def walk(load: BlockLoader, root: CID, root_bytes: int = 0) -> Iterator[WalkedBl
         pending = []
         for hash, name, tsize in branch.links_of(cid, block):
             child = branch.child(cid, hash)
-            if child.multihash not in (leaves if child.is_leaf else branches):
+            if (child.multihash not in leaves) if child.is_leaf else (_branch_key(child) not in branches):
                 pending.append((child, tsize, path_depth + 1 if name else path_depth, 0 if name else file_depth + 1))
         stack += reversed(pending)
         _limit_pending(root, stack)
+
+
+def _branch_key(cid: CID) -> Multihash | CID:
+    return cid.multihash if cid.codec == DAG_PB else cid  # only dag-pb has two versions of a CID
 
 
 def occurrences(load: BlockLoader, root: CID, root_bytes: int) -> Iterator[tuple[WalkedBlock, int]]:

@@ -382,6 +382,9 @@ def test_her_access_ends_with_the_trash_although_he_keeps_the_content(site: Site
     for cid in (file, root):
         with pytest.raises(errors.Unproven):
             b"".join(site.alice.read(cid))
+    for ref in ("nlp/lent", root):
+        with pytest.raises(errors.NotFound, match="no longer in the trash"):
+            site.alice.restore(ref)
     with as_gateway(site) as gateway, pytest.raises(errors.NotFound, match="no such version"):
         gateway._call(gateway_verbs.REPIN, gateway_verbs.RepinRequest("nlp/lent", "admin", version=root))
 

@@ -6,7 +6,7 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.formats.ipld import dag, dag_cbor_json
-from p2pfs.formats.ipld.cid import CBOR, DAG_CBOR, DAG_JSON, JSON
+from p2pfs.formats.ipld.cid import CBOR, DAG_CBOR, DAG_JSON, DAG_PB, JSON
 from p2pfs.formats.ipld.multihash import SHA2_512
 from tests.unit.formats.ipld.dags import BlockDict, node, raw
 from tests.unit.formats.ipld.linked_blocks import block, dag_cbor, dag_json, link
@@ -37,6 +37,14 @@ def test_walk_and_resolve_through_documents() -> None:
         dag.resolve(store.block, root.cid, [b"document", b"list", b"2"])
     assert dag.kind(outer.cid, outer.data) == "file"
     assert dag.file_size(outer.cid, outer.data) == len(outer.data)
+
+
+@pytest.mark.parametrize("codecs", [(DAG_PB, DAG_JSON), (DAG_JSON, DAG_PB)])
+def test_walk_follows_a_block_under_each_codec(codecs: tuple[int, int]) -> None:
+    both = b"\n{" + f'"leaf":{{"/":"{LEAF.cid}"}}}}'.encode().ljust(ord("{"))  # dag-pb without links, and JSON
+    forms = [block(it, both) for it in codecs]
+    root = node([(it.cid, b"%d" % number, 1) for number, it in enumerate(forms)], b"\x08\x01")
+    assert LEAF.cid in [it.cid for it in dag.walk(BlockDict((root, *forms)).block, root.cid)]
 
 
 def test_json_and_cbor_have_no_links() -> None:
