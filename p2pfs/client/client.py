@@ -2,26 +2,23 @@
 
 from p2pfs.client.api.admin import AdminApi
 from p2pfs.client.api.backup import RecoveryApi, RecoveryKitApi
-from p2pfs.client.api.buckets import BucketsApi
 from p2pfs.client.api.diff import DiffApi
 from p2pfs.client.api.disks import DisksApi
-from p2pfs.client.api.get import GetApi
 from p2pfs.client.api.list_and_remove import NamesApi
 from p2pfs.client.api.master_keys import MasterKeysApi
 from p2pfs.client.api.mirrors import MirrorsApi
+from p2pfs.client.api.open import OpenApi
 from p2pfs.client.api.shares import SharesApi
-from p2pfs.client.api.store import StoreApi
 
 
 class Client(
-    StoreApi, DiffApi, GetApi, BucketsApi, NamesApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi,
-    MirrorsApi, RecoveryKitApi,
+    OpenApi, DiffApi, NamesApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi, MirrorsApi, RecoveryKitApi,
 ):
     """A client of a p2pfs node, reached over its control socket or at HOST:PORT.
 
     Methods raise only subclasses of `p2pfs.errors.P2pfsError`. A REF is a CID (object or text), CID/path, a pin's name,
     `sha256:HEX`, `ipfs://CID`, or a link to encrypted content, whose key never leaves this process. The client is
-    thread-safe and fork-safe, and importing it loads neither gevent nor ssl.
+    thread-safe and fork-safe, and can be pickled. Importing it loads neither gevent nor ssl.
 
         with Client() as client:
             stored = client.store("model.bin")

@@ -3,7 +3,7 @@
 import math
 import os
 from collections.abc import Callable, Sequence
-from typing import Self
+from typing import Any, Self
 
 from p2pfs import errors
 from p2pfs.client.argument_checks import Ref, checks_arguments, ref_text
@@ -53,6 +53,18 @@ class ClientBase:
         given = NodeLocation(local_path(address or ""), None if tls_dir is None else local_path(tls_dir))
         location = find(given, cluster, lambda: self._secrets.settings)
         self._calls = Calls(Pool(location.node, location.tls_dir, failover))
+        self._arguments = location, key_file, failover
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Return the arguments for another process: the node, and the paths of secrets, but no secret."""
+        (node, tls_dir), key_file, failover = self._arguments
+        return {
+            "address": _absolute(node) if self._calls.pool.is_local else node, "tls_dir": _absolute(tls_dir),
+            "timeout_s": self.timeout_s, "key_file": _absolute(key_file), "failover": failover,
+        }
+
+    def __setstate__(self, arguments: dict[str, Any]) -> None:
+        ClientBase.__init__(self, **arguments)
 
     def __enter__(self) -> Self:
         return self
@@ -98,3 +110,8 @@ class ClientBase:
         if self.timeout_s is not None and math.isnan(self.timeout_s):
             raise errors.UsageError("timeout_s is not a number (NaN)")
         return Deadline(self.timeout_s)
+
+
+def _absolute(path: str | os.PathLike[str] | None) -> str | None:
+    """A worker may have another current directory."""
+    return None if path is None else os.path.join(os.getcwd(), path)

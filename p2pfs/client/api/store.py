@@ -2,8 +2,9 @@
 
 import os
 import warnings
-from collections.abc import Sequence
-from typing import IO
+from collections.abc import Buffer, Callable, Iterable, Sequence
+from functools import partial
+from typing import IO, cast
 
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME
@@ -20,6 +21,7 @@ lazy from p2pfs.client.upload import send
 lazy from p2pfs.client.upload.encrypt import store_object
 lazy from p2pfs.client.upload.exclude import build_selection
 lazy from p2pfs.client.upload.send import ReuseOptions
+lazy from p2pfs.client.upload.writer import VersionWriter
 
 
 @checks_arguments
@@ -27,23 +29,23 @@ class StoreApi(BucketsApi):
     """Stores files, directories and streams."""
 
     def store(
-        self, source: str | os.PathLike[str] | IO[bytes], *, name: str | None = None, replicas: int | None = None,
-        chunker: str | None = None, hash: str | None = None, dry_run: bool = False, encrypt: bool | str | None = None,
-        progress: OnProgress | None = None, exclude: str | Sequence[str] = (),
+        self, source: str | os.PathLike[str] | IO[bytes] | Iterable[bytes], *, name: str | None = None,
+        replicas: int | None = None, chunker: str | None = None, hash: str | None = None, dry_run: bool = False,
+        encrypt: bool | str | None = None, progress: OnProgress | None = None, exclude: str | Sequence[str] = (),
         exclude_from: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] = (), one_file_system: bool = False,
         strict: bool = True, preserve: bool | None = None, keep: int | None = None, expires_s: float | None = None,
         sha256: bool = True, parity: str | None = None, like: Ref | None = None, rehash: bool = False,
         on_compare: OnProgress | None = None,
     ) -> Stored:
-        """Store and pin a file, a directory tree or the rest of a binary file object.
+        """Store and pin a file, a directory tree, the rest of a binary file object, or an iterable of bytes.
 
         Returns once every block and the pin are durable on write_quorum nodes. `name` defaults to the last component of
         the path. A file object without a descriptor must produce data at least once a minute. With `dry_run`, the
         result only reports what would be new.
 
-        Of a path, only what the cluster lacks is sent (docs/internals/DELTA.md). It is compared with the name's newest
-        version, or with the REF `like`. `on_compare` gets the progress of reading it for that. Files whose size, times
-        and inode are as at the last store are not read, unless `rehash` is set.
+        Only what the cluster lacks is sent (docs/internals/DELTA.md). The source is compared with the name's newest
+        version, or with the REF `like`. `on_compare` gets the progress of reading a path for that. Files whose size,
+        times and inode are as at the last store are not read, unless `rehash` is set.
 
         `parity` is an erasure code such as "4+2", or "off" for replicas (docs/internals/PARITY.md). Give it or
         `replicas`; without either, `[cluster] parity` applies.
@@ -86,22 +88,33 @@ class StoreApi(BucketsApi):
         if is_link(like):  # a node must not see its key
             raise errors.UsageError("the version to compare with is encrypted, so nothing of it can be reused")
         reuse = send.ReuseOptions(like, bool(rehash), self._secrets.settings.chunker, on_compare)
-        if name is not None and name.startswith(SCHEME) and not self._is_pin_name(name):
-            return reports.end(self._store_object(source, name, options, encrypt, progress, reuse))
-        key_source = self._secrets.key_source(encrypt)
-        if key_source is not None:
-            _check_encrypted(reuse)
-            stored = upload_encrypt.store(
-                self._calls, source, options, self._secrets, key_source, self._deadline(), progress, selection
-            )
+        store = partial(
+            self._store, name=name, options=options, encrypt=encrypt, progress=progress, selection=selection,
+            reuse=reuse,
+        )
+        if isinstance(source, (str, os.PathLike)) or hasattr(source, "read"):
+            stored = store(cast(str | os.PathLike[str] | IO[bytes], source))
         else:
-            if name is None and isinstance(source, (str, os.PathLike)):
-                options = options._replace(name=send.default_name(source))
-            stored = send.store(self._calls, source, options, self._deadline(), progress, selection, reuse)
+            stored = _store_pieces(source, name or "", store)
         for pattern in stored.unmatched:
             if pattern.is_mistake:
                 warnings.warn(pattern.reason, stacklevel=3)  # the caller, above the argument checks
         return reports.end(stored)
+
+    def _store(
+        self, source: str | os.PathLike[str] | IO[bytes], name: str | None, options: StoreOptions,
+        encrypt: bool | str | None, progress: OnProgress | None, selection: FileSelection, reuse: ReuseOptions,
+    ) -> Stored:
+        if name is not None and name.startswith(SCHEME) and not self._is_pin_name(name):
+            return self._store_object(source, name, options, encrypt, progress, reuse)
+        if (key_source := self._secrets.key_source(encrypt)) is not None:
+            _check_encrypted(reuse)
+            return upload_encrypt.store(
+                self._calls, source, options, self._secrets, key_source, self._deadline(), progress, selection
+            )
+        if name is None and isinstance(source, (str, os.PathLike)):
+            options = options._replace(name=send.default_name(source))
+        return send.store(self._calls, source, options, self._deadline(), progress, selection, reuse)
 
     def _store_object(
         self, source: str | os.PathLike[str] | IO[bytes], name: str, options: StoreOptions,
@@ -150,6 +163,18 @@ class _Reports:
         if self._progress is not None and self._done < stored.size:
             self._progress(Progress(stored.size, stored.size))
         return stored
+
+
+def _store_pieces(pieces: Iterable[bytes], name: str, store: Callable[[IO[bytes]], Stored]) -> Stored:
+    if isinstance(pieces, Buffer):  # it may be meant as a path
+        raise errors.UsageError(f"store: source: {type(pieces).__name__} alone is no source; put it into a list")
+    with VersionWriter(name, store) as file:
+        for piece in pieces:
+            if not isinstance(piece, Buffer):
+                raise errors.UsageError(f"store: source: expected an iterable of bytes, not {type(piece).__name__}")
+            file.write(piece)
+    assert file.stored is not None
+    return file.stored
 
 
 def _check_encrypted(reuse: ReuseOptions) -> None:

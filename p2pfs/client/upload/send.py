@@ -16,6 +16,7 @@ from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream, open_request
+from p2pfs.client.rpc.routes import Route
 from p2pfs.client.upload import notes, repeat
 from p2pfs.client.upload.changing_files import (
     SMALL_BYTES,
@@ -48,6 +49,9 @@ from p2pfs.pins.verbs import (
 )
 from p2pfs.protocol import wire
 lazy from p2pfs.client.upload.send_changes import ChangeStore
+lazy from p2pfs.client.upload.stream_changes import StreamSender
+lazy from p2pfs.client.upload.writer import Feed
+lazy from p2pfs.formats.ipld.import_profile import profile
 
 
 class ReuseOptions(NamedTuple):
@@ -71,8 +75,6 @@ def store(
     """Store an open file or a path. `selection` selects the entries of a directory."""
     selection = selection or FileSelection()
     if not isinstance(source, (str, os.PathLike)):
-        if reuse.like is not None:
-            raise errors.UsageError("only a path can be compared with another version, and not a stream")
         return repeat.upload(
             source, selection, lambda: _store_open_file(calls, source, options, deadline, progress, selection, reuse),
             lambda: has_no_commit(options),
@@ -135,18 +137,40 @@ def _store_open_file(
     calls: Calls, file: IO[bytes], options: StoreOptions, deadline: Deadline, progress: OnProgress | None,
     selection: FileSelection, reuse: ReuseOptions,
 ) -> Stored:
-    options, _ = _prepare(calls, options, reuse, deadline, is_compared=False)
-    with open_request(calls, STORE, options, deadline, progress, route=repeat.route_for(file)) as out:
-        fd = regular_file_fd(file)
-        if not selection.is_strict and out.is_local and fd is not None:
-            out.record("LIVE")
-        if selection.keeps_attributes and fd is not None:
-            out.buffer_record("META", *stat_attributes(os.fstat(fd)))
-        record_file_object(selection, file)
-        selection.keeps_attributes &= fd is not None
-        send_open_file(out, file)
-        notes.send(out, options, selection)
-        return parse_receipt(out.end(), selection)
+    # A local node takes bytes in less time than comparing them would need.
+    options, previous = _prepare(calls, options, reuse, deadline, is_compared=not calls.pool.is_local)
+    route = repeat.route_for(file)
+    start = file.tell() if route is Route.REPEATABLE else None
+
+    def send(previous: Previous | None) -> Stored:
+        sent_options = options if previous is None else options._replace(hash=previous.hash)
+        with open_request(calls, STORE, sent_options, deadline, progress, route=route) as out:
+            fd, attributes = regular_file_fd(file), b""
+            if not selection.is_strict and out.is_local and fd is not None:
+                out.record("LIVE")
+            if selection.keeps_attributes and fd is not None:
+                out.buffer_record("META", *(found := stat_attributes(os.fstat(fd))))
+                attributes = found.encode()
+            record_file_object(selection, file)
+            selection.keeps_attributes &= fd is not None
+            if previous is None or previous.cid is None:
+                send_open_file(out, file)
+            else:
+                out.record("FILE", b"-")
+                chosen = profile(previous.chunker, previous.hash)
+                StreamSender(calls, deadline, out, previous.cid, chosen, attributes).send(stream_chunks(out, file))
+            notes.send(out, options, selection)
+            return parse_receipt(out.end(), selection)
+
+    try:
+        return send(previous)
+    except errors.Stale as error:
+        with contextlib.suppress(OSError):  # a GzipFile calls itself seekable even over a pipe
+            if start is not None:
+                file.seek(start)
+        if start is None or file.tell() != start:
+            raise errors.Stale(f"{error}; nothing was stored, and a stream cannot be read again: repeat it") from None
+    return send(None)
 
 
 def object_name(source: str | os.PathLike[str] | IO[bytes], name: str) -> str:
@@ -252,6 +276,8 @@ def stream_chunks(out: RequestStream[Any], file: IO[bytes], label: str | None = 
     own object propagate unchanged.
     """
     fd = _pollable_fd(file)
+    if fd is None and isinstance(file, Feed):
+        file.on_wait = out.keepalive
     # These two return the available data, whereas read() of other objects blocks until a whole PART is there.
     read = file.read1 if isinstance(file, io.BufferedReader) else file.read
     while True:

@@ -1,0 +1,1 @@
+"""The file objects of `Client`, and `p2pfs://` for fsspec."""
