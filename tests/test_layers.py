@@ -32,7 +32,7 @@ ORDER = {
     "mirror/s3": "http_client < listing < bucket_settings content_check version_mapping < source_bucket < download "
     "< follower",
     "client": "answers minio_iam < rpc < download < encrypted_links < upload mount share < backup "
-    "< api < client",
+    "< api < client < filesystem",
     "gateway": "http < common < buckets oidc < ipfs s3 < files website < api web < share "
     "< anonymous_access console_key_checks < router < main",
     "gateway/s3": "signing < request < policy_context < authorization < handlers < operations < sts < application",

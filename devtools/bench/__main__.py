@@ -25,6 +25,7 @@ from devtools.bench.delay import delay
 from devtools.bench.encrypted import encrypted
 from devtools.bench.events import events
 from devtools.bench.failover import failover
+from devtools.bench.file_system import fsspec
 from devtools.bench.four_clients import four
 from devtools.bench.growth import doubling, holes, large_get, sparse
 from devtools.bench.hard_disks import hang, hdd_nodes, hdd_puts, hdd_repair, hdd_small, hdds, hdds_slow
@@ -64,7 +65,7 @@ SLOW: dict[str, Callable[[Bench], None]] = {
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
         daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
         hdd_interfaces, hdd_puts, hdd_repair, hdd_small, cut_leaves, quiet, board,
-        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount, jobs,
+        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount, jobs, fsspec,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""

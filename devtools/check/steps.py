@@ -86,6 +86,6 @@ STEPS = (
          "s3cmd", "s3fs", "wrk"),
         (*CI.programs, "aws", "caddy", "garage", "geckodriver", "mc", "minio", "nginx", "node", "npm", "prometheus",
          "rclone", "s5cmd", "tofu", "weed"),
-        ["api"], root=True, environments=["s3fs-2023"],
+        ["api", "data"], root=True, environments=["s3fs-2023"],
     ), [SLOW], 3 * 3600, sample=[f'{SLOW} --sample="$SEED/8"']),
 )

@@ -1,0 +1,67 @@
+"""The verbs with which a file system handles many names in one request (docs/internals/PROTOCOL.md section 5)."""
+
+from typing import Annotated, NamedTuple
+
+from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.json_records import at_most
+from p2pfs.pins.verbs import Replicas
+from p2pfs.protocol.rights import Right
+from p2pfs.protocol.verbs import MAX_MESSAGE, NOTHING, Progress, Streaming
+
+MAX_PATHS = 1000
+
+
+class Paths(NamedTuple):
+    """Each is a name, `NAME@DATE` or a CID, and may go on with a path inside it. None means an object."""
+
+    paths: Annotated[list[str], at_most(MAX_PATHS)]
+    is_certain: bool = True
+    """Whether the other members are asked before a path counts as absent."""
+
+
+class Found(NamedTuple):
+    """What a path means. Without `cid` and `is_folder`, there is no such path."""
+
+    is_folder: bool = False
+    """Whether there are names that begin with the path and a slash."""
+    root: CID | None = None
+    """That of the version which is at the path or above it, even if it has no such entry."""
+    inside: str = ""
+    """The end of the path, which leads on from the root."""
+    is_name: bool = False
+    """Whether the rest of the path is a name, and not a date or a CID."""
+    cid: CID | None = None
+    type: str = "directory"
+    size: int = 0
+    created: float | None = None
+    is_private: bool = False
+    """Whether other users could not read it at its source, or its version does not say."""
+
+
+class SmallPin(NamedTuple):
+    """An item of PUTPINS."""
+
+    name: str
+    is_private: bool = False
+
+
+class SmallPinOptions(NamedTuple):
+    """The first item of PUTPINS, which has no content. The fields are as in `StoreOptions` and `PreviousQuery`."""
+
+    replicas: Replicas | None = None
+    parity: str | None = None
+    keep: int | None = None
+    expires_s: float | None = None
+    chunker: str | None = None
+    default_chunker: str | None = None
+
+
+class PinsLeft(NamedTuple):
+    """The names that were not stored, because parity would cut their content. Each needs a STORE."""
+
+    names: list[str]
+
+
+LOOKUP = Streaming("LOOKUP", Paths, Found, NOTHING, Right.READ, MAX_MESSAGE)
+PUTPINS = Streaming("PUTPINS", bytes, Progress, PinsLeft, Right.STORE, MAX_MESSAGE)
+"""Takes a batch as in `protocol/object_batch.py`."""

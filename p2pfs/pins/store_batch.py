@@ -1,0 +1,95 @@
+"""Handles PUTPINS, which stores many small files as versions of their names. They share their syncs and messages."""
+
+import functools
+import hashlib
+from dataclasses import dataclass
+
+from p2pfs import errors
+from p2pfs.buckets.names import SCHEME
+from p2pfs.buckets.redundancy_policies import Policies
+from p2pfs.catalog.pin_notes import PinNotes
+from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
+from p2pfs.content.upload import Uploads
+from p2pfs.formats.ipld.balanced import DagLink
+from p2pfs.formats.ipld.import_profile import profile
+from p2pfs.formats.json_records import decode
+from p2pfs.formats.source_notes import SourceNotes
+from p2pfs.formats.stripes.pieces import MIN_LEAF_BYTES
+from p2pfs.net.handler_session import handles
+from p2pfs.net.server import Session
+from p2pfs.pins.batch_verbs import PUTPINS, PinsLeft, SmallPin, SmallPinOptions
+from p2pfs.pins.store import check_retention
+from p2pfs.pins.verbs import StoreOptions
+from p2pfs.pins.versions import Versions, checked_name
+from p2pfs.protocol import object_batch
+from p2pfs.protocol.verbs import MAX_SMALL
+from p2pfs.transfers.records import ingest_progress, reading_own_blocks
+
+_PRIVATE = SourceNotes(private=("",)).encode()
+
+
+@dataclass
+class BatchStoreHandlers:
+    """Stores small files, each as a STORE would."""
+
+    uploads: Uploads
+    catalog: ReplicatedCatalog
+    policies: Policies
+    versions: Versions
+
+    @handles(PUTPINS)
+    def put_pins(self, session: Session, request: bytes) -> PinsLeft:
+        """Pin each content under its name. After an error, some may exist."""
+        given, files = _parse(request)
+        options = StoreOptions(
+            next(iter(files)).name, given.replicas, given.parity, keep=given.keep, expires_s=given.expires_s
+        )
+        check_retention(rights := session.rights_as(None), options)
+        self.catalog.check_space()
+        policy = self.policies.requested_policy(options.parity, options.replicas)
+        if policy.is_coded and options.parity:
+            self.policies.require_capacity(policy)
+        left = [it for it, data in files.items() if policy.is_coded and len(data) > MIN_LEAF_BYTES]
+        if files := {it: data for it, data in files.items() if it not in left}:
+            links: dict[SmallPin, DagLink] = {}
+            upload = self.uploads.open_upload(policy, chunker=given.default_chunker, is_one_of_many=True)
+            with reading_own_blocks(), ingest_progress(session, upload.ingest), upload:
+                for file, data in files.items():
+                    upload.ingest.small_file(data, functools.partial(links.__setitem__, file))
+                upload.finish()
+                pins = [
+                    self._new_pin(file, data, links[file], options, given.chunker, upload.ingest.profile.chunker)
+                    for file, data in files.items()
+                ]
+                session.check_awaited()
+                self.versions.commit_pins(upload, pins, rights)
+                if options.keep is not None:
+                    for pin in pins:
+                        self.versions.prune_versions(pin, options.keep, is_complete=True)
+        return PinsLeft([it.name for it in left])
+
+    def _new_pin(
+        self, file: SmallPin, data: bytes, link: DagLink, options: StoreOptions, chunker: str | None, default: str
+    ) -> Pin:
+        """One leaf is the same with every chunker, but the name has to keep its own for later versions."""
+        last = self.versions.newest(file.name)
+        notes = PinNotes(True, _PRIVATE if file.is_private else b"", chunker or (last and last.chunker) or default)
+        pin = self.versions.new_pin(link, 1, options._replace(name=file.name), hashlib.sha256(data).hexdigest())
+        return self.versions.with_notes(pin, notes)
+
+
+def _parse(body: bytes) -> tuple[SmallPinOptions, dict[SmallPin, bytes]]:
+    items = object_batch.unpack(body)
+    files = {decode(SmallPin, item): bytes(data) for item, data in items[1:] if data is not None}
+    names = {checked_name(it.name) for it in files}
+    if not 0 < len(names) == len(items) - 1 or "" in names:
+        raise errors.ProtocolError("PUTPINS requires options, and then distinct names with their contents")
+    if max(map(len, files.values())) > MAX_SMALL:
+        raise errors.TooBig(f"a file of PUTPINS may have up to {MAX_SMALL} bytes")
+    if any(it.startswith(SCHEME) for it in names):
+        raise errors.UsageError(f"a name that begins with {SCHEME} is that of an object")
+    options = decode(SmallPinOptions, items[0][0])
+    if options.chunker is not None:
+        profile(options.chunker)
+    return options, files

@@ -1,0 +1,258 @@
+"""What `p2pfs://` does beyond fsspec's own tests."""
+
+import configparser
+import datetime
+import gzip
+import hashlib
+import pickle
+import pkgutil
+import random
+import shutil
+import stat
+import subprocess
+import sys
+from pathlib import Path
+
+import fsspec
+import pytest
+
+from devtools.harness.all_verbs import send_raw
+from devtools.harness.block_copies import copies_of
+from devtools.harness.cluster import Cluster
+from p2pfs import errors
+from p2pfs.client.filesystem.spec import P2pfsFileSystem
+from p2pfs.protocol import object_batch
+
+MIB = 1 << 20
+ROOT = Path(__file__).parents[3]
+
+
+@pytest.fixture
+def tree(client, top, tmp_path):
+    """A stored directory, called `TOP/set`."""
+    (tmp_path / "set/sub").mkdir(parents=True)
+    files = {"a.txt": top.encode(), "empty": b"", "sub/large": random.randbytes(MIB + 5)}
+    for name, data in files.items():
+        (tmp_path / "set" / name).write_bytes(data)
+    return client.store("set", name=f"{top}/set").cid, files
+
+
+def test_the_entry_point_names_the_class_and_a_client_does_not_load_it():
+    (setup := configparser.ConfigParser()).read(ROOT / "setup.cfg")
+    protocol, target = setup["options.entry_points"]["fsspec.specs"].strip().split(" = ")
+    assert (protocol, pkgutil.resolve_name(target)) == (P2pfsFileSystem.protocol, P2pfsFileSystem)
+    program = "import p2pfs, sys; p2pfs.Client(); sys.exit('fsspec' in sys.modules)"
+    subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True, timeout=60)
+
+
+def test_a_directory_is_read_by_name_date_and_cid(fs, top, tree, tmp_path):
+    cid, files = tree
+    for root in (f"{top}/set", f"{top}/set@2200-01-01Z", str(cid)):
+        assert fs.ls(f"p2pfs://{root}/") == [f"{root}/{it}" for it in ("a.txt", "empty", "sub")]
+        assert fs.cat(root, recursive=True) == {f"{root}/{name}": data for name, data in files.items()}
+        assert fs.glob(f"{root}/**/l*") == [f"{root}/sub/large"]
+        assert fs.find(root, withdirs=True, detail=True) == {it: fs.info(it) for it in fs.find(root, withdirs=True)}
+        assert not fs.exists(f"{root}/none") and not fs.exists(f"{root}/a.txt/none")
+        with fsspec.open(f"p2pfs://{root}/sub/large") as file:
+            file.seek(-10, 2)
+            assert file.read() == files["sub/large"][-10:]
+    assert not fs.exists(f"{top}/set@2000-01-01Z") and fs.du(top) == sum(map(len, files.values()))
+    fs.get(top, "copy", recursive=True)
+    assert {name: (tmp_path / "copy/set" / name).read_bytes() for name in files} == files
+    with pytest.raises(IsADirectoryError):
+        fs.cat(f"{top}/set")
+
+
+def test_a_date_selects_an_older_version(fs, top):
+    fs.pipe(top, b"old")
+    date = fs.modified(top).strftime("%Y-%m-%dT%H:%M:%SZ")
+    fs.pipe(top, b"new")
+    assert (fs.cat(f"{top}@{date}"), fs.cat(top)) == (b"old", b"new")
+    assert abs(fs.modified(top) - datetime.datetime.now(datetime.UTC)) < datetime.timedelta(hours=1)
+
+
+def test_only_names_can_be_changed(fs, client, top, tree):
+    cid, files = tree
+    for path in (f"{top}/set/a.txt", f"{top}/set@2200-01-01Z/a.txt", f"{cid}/a.txt", f"{top}/set/sub", str(cid)):
+        for change in (fs.touch, lambda it: fs.pipe(it, b"x"), lambda it: fs.rm(it, recursive=True)):
+            with pytest.raises(PermissionError):
+                change(path)
+    with pytest.raises(PermissionError):
+        fs.pipe({f"{top}/fine": b"x", f"{top}/set/new": b"x"})
+    for change in (lambda: fs.rm("", recursive=True), lambda: fs.rm(top, recursive=True, maxdepth=1)):
+        with pytest.raises(PermissionError):
+            change()
+    for change in (lambda: fs.touch(f"{top}/set"), lambda: fs.touch(top), lambda: fs.rm(f"{top}/set")):
+        with pytest.raises(IsADirectoryError):
+            change()
+    with pytest.raises(NotADirectoryError):
+        fs.pipe({f"{top}/a": b"", f"{top}/a/b": b""})
+    with pytest.raises(errors.UsageError):
+        fs.touch(f"{top}/../x")
+    assert [it.cid for it in client.pins(pattern=f"{top}*")] == [cid]
+    fs.rm(top, recursive=True)
+    assert not fs.exists(top)
+    client.restore(f"{top}/set")
+    assert fs.cat(f"{top}/set/a.txt") == files["a.txt"]
+
+
+def test_a_longer_name_wins_as_in_a_ref(fs, client, top, tree):
+    for name in ("set/a.txt", "set/sub/more", "set/a.txt/below", "odd//name"):
+        client.store([name.encode()], name=f"{top}/{name}")
+    found = fs.cat(top, recursive=True)
+    assert [it.removeprefix(f"{top}/set/") for it in found] == ["a.txt", "a.txt/below", "empty", "sub/large", "sub/more"]
+    assert found == {path: b"".join(client.read(path)) for path in found}
+
+
+def test_a_name_that_is_a_cid_is_not_listed(fs, client, top):
+    cid = client.store([top.encode()], name=top).cid
+    client.store([b"x"], name=str(cid))
+    assert top in fs.ls("") and str(cid) not in fs.ls("")  # to remove it would remove the pins of that CID
+
+
+def test_nothing_is_stale_but_an_open_file_keeps_its_version(fs, cluster, tls_dir, top):
+    other = fsspec.filesystem("p2pfs", address=cluster[1].address, tls_dir=str(tls_dir))
+    assert not fs.exists(f"{top}/a")
+    other.pipe(f"{top}/a", b"first")
+    assert fs.ls(top) == [f"{top}/a"]
+    key, file = fs.ukey(f"{top}/a"), fs.open(f"{top}/a")
+    file.seek(1)
+    pickle.loads(pickle.dumps(other)).pipe({f"{top}/a": b"later", f"{top}/b": b""})
+    assert fs.cat(f"{top}/*") == {f"{top}/a": b"later", f"{top}/b": b""} and fs.ukey(f"{top}/a") != key
+    assert pickle.loads(pickle.dumps(file)).read() == b"irst" == file.read()
+
+
+def test_small_files_go_in_batches(fs, top, requests, tmp_path):
+    files = {f"{top}/a/{number:04}": random.randbytes(number) for number in range(1, 1101)}
+    for step in (
+        lambda: fs.pipe(files), lambda: fs.cat(list(files)) == files or pytest.fail("it differs"),
+        lambda: fs.get(f"{top}/a/*", "local/"), lambda: fs.put("local", f"{top}/b", recursive=True),
+    ):
+        requests.clear()
+        step()
+        assert 0 < len(requests) < 20
+    assert list(fs.cat(f"{top}/b", recursive=True).values()) == list(files.values())
+
+
+def test_a_batch_stores_what_store_would(fs, client, top, tmp_path):
+    client.store([b"old"], name=f"{top}/a", chunker="fastcdc-1MiB")
+    fs.pipe({f"{top}/a": (new := random.randbytes(9)), f"{top}/b": b""}, keep=1, replicas=3, expires_s=1000)
+    (version,) = client.versions(f"{top}/a")
+    assert (version.sha256, version.replicas, version.blocks) == (hashlib.sha256(new).hexdigest(), 3, 1)
+    assert version.cid == client.store([new], dry_run=True).cid and client.stat(f"{top}/a").expires
+    large = [random.randbytes(3 * MIB)]
+    assert client.store(large, name=f"{top}/a").cid == client.store(large, chunker="fastcdc-1MiB").cid
+
+
+def test_a_batch_gets_parity_as_a_store_does(fs, client, top):
+    files = {f"{top}/{size}": random.randbytes(size) for size in (100, 40_000, 50_000)}
+    fs.pipe(files, parity="2+1")
+    for name, data in files.items():
+        coding = client.store([random.randbytes(len(data))], parity="2+1").coding
+        assert client.stat(name).coding.count(",") == coding.count(",") and fs.cat(name) == data
+
+
+@pytest.mark.parametrize("items", [
+    [], [({}, None)], [({}, None), ({"name": "a"}, None)], [({}, None), ({"name": ""}, b"")],
+    [({}, None), ({"name": "a"}, b""), ({"name": "a", "is_private": True}, b"")], [({}, None), (7, b"")],
+    [({}, None), ({"name": "a"}, bytes(65537))], [({}, None), ({"name": "s3://bucket/key"}, b"")],
+    [({"keep": 0}, None), ({"name": "a"}, b"")], [({"chunker": "none"}, None), ({"name": "a"}, b"")],
+])
+def test_a_bad_batch_is_refused(client, items):
+    with pytest.raises((errors.ProtocolError, errors.UsageError)):
+        send_raw(client, "PUTPINS", body=object_batch.pack(items))
+    assert not client.exists("a")
+
+
+def test_ranges_go_in_batches_and_are_slices(fs, top, requests):
+    fs.pipe(files := {f"{top}/large": random.randbytes(3 * MIB), f"{top}/small": b"0123456789"})
+    bounds = [None, 0, 3, -4, 10 * MIB, -10 * MIB]
+    slices = [(path, start, end) for path in files for start in bounds[2:5] for end in bounds]
+    slices += [(f"{top}/large", it := random.randrange(3 * MIB), it + 5000) for _ in range(300)]
+    assert fs.cat_ranges(*map(list, zip(*slices, strict=True))) == [files[it][start:end] for it, start, end in slices]
+    requests.clear()
+    assert fs.cat_ranges(*map(list, zip(*slices[-300:], strict=True)))[-1] == files[f"{top}/large"][it : it + 5000]
+    assert requests == ["LOOKUP", "RANGES"]
+    absent, folder, found = fs.cat_ranges([f"{top}/none", top, f"{top}/small"], 1, 3)
+    assert (type(absent), type(folder), found) == (FileNotFoundError, IsADirectoryError, b"12")
+    assert fs.cat([f"{top}/none", f"{top}/small"], on_error="omit") == {f"{top}/small": b"0123456789"}
+
+
+def test_a_copy_sends_nothing_and_privacy_is_kept(fs, client, top, requests, tmp_path):
+    (tmp_path / "in").mkdir()
+    modes = {f"{size}-{mode:o}": (size, mode) for size in (10, 100_000) for mode in (0o600, 0o644)}
+    for name, (size, mode) in modes.items():
+        (tmp_path / "in" / name).write_bytes(random.randbytes(size))
+        (tmp_path / "in" / name).chmod(mode)
+    fs.put("in", f"{top}/a", recursive=True)
+    requests.clear()
+    fs.mv(f"{top}/a", f"{top}/b", recursive=True)
+    assert fs.ls(top) == [f"{top}/b"] and not {"READ", "READS", "PUTPINS"} & set(requests)
+    with pytest.raises(shutil.SameFileError):
+        fs.mv(f"{top}/b/10-600", f"{top}/b/")
+    fs.get(f"{top}/b", "out", recursive=True)
+    for name, (_, mode) in modes.items():
+        assert (tmp_path / "out" / name).read_bytes() == (tmp_path / "in" / name).read_bytes()
+        assert bool((tmp_path / "out" / name).stat().st_mode & stat.S_IROTH) == (mode == 0o644)
+
+
+@pytest.mark.parametrize("compression", [None, "gzip"])
+@pytest.mark.parametrize("opener", [fsspec.open, lambda *args, **kwargs: fsspec.filesystem("p2pfs").open(*args, **kwargs)])
+def test_text_appears_only_after_a_clean_close(fs, top, opener, compression):
+    with opener(f"p2pfs://{top}", "wt", compression=compression) as file:
+        file.write("one\n")
+    with opener(f"p2pfs://{top}", "at", compression=compression) as file:
+        file.write("two\n")
+    with pytest.raises(KeyError), opener(f"p2pfs://{top}", "wt", compression=compression) as file:
+        file.write("half")
+        raise KeyError
+    assert (gzip.decompress if compression else bytes)(fs.cat(top)) == b"one\ntwo\n"
+
+
+def test_a_transaction_defers_its_writes(fs, top):
+    def write():
+        fs.pipe(f"{top}/a", b"a")
+        with fs.open(f"{top}/b", "wb") as file:
+            file.write(bytes(2 * MIB))
+        assert not fs.exists(top)
+
+    with pytest.raises(KeyError), fs.transaction:
+        write()
+        raise KeyError
+    with fs.transaction:
+        write()
+    assert fs.sizes([f"{top}/a", f"{top}/b"]) == [1, 2 * MIB]
+
+
+def test_nothing_is_stored_in_plain_against_the_settings(top, tmp_path):
+    (tmp_path / "CONFIG/p2pfs").mkdir(parents=True)
+    (tmp_path / "CONFIG/p2pfs/client.ini").write_text("[store]\nencrypt = always\n")
+    with pytest.raises(errors.Refused, match="encrypt = always"):
+        fsspec.filesystem("p2pfs").pipe(top, b"x")
+    with pytest.raises(errors.Unsupported):
+        fsspec.filesystem("p2pfs", passphrase="x")
+    fsspec.filesystem("p2pfs", encrypt=False).pipe(top, b"x")
+
+
+@pytest.mark.trouble
+def test_a_failure_is_not_taken_for_a_missing_file(tmp_path):
+    """zarr would return its fill value."""
+    (tmp_path / "set/sub").mkdir(parents=True)
+    (tmp_path / "set/sub/chunk").write_bytes(b"chunk")
+    with Cluster(tmp_path / "nodes", 1) as nodes:
+        fs = fsspec.filesystem("p2pfs", address=str(nodes[0].control))
+        fs.client.store("set")
+        fs.pipe({"lost": b"lost", "fine": b"fine"})
+        lost = [fs.client.stat(it).cid.multihash for it in ("lost", "set/sub")]
+        nodes[0].stop()
+        for probe in (fs.exists, fs.isfile, fs.isdir, fs.find, lambda it: list(fs.walk(it))):
+            with pytest.raises(errors.Unreachable):
+                probe("fine")
+        for multihash in lost:
+            (copy,) = copies_of(multihash, nodes[0].data_dir)
+            copy.unlink()
+        nodes[0].start()
+        for path in ("lost", "set/sub/chunk"):
+            for read in (fs.cat_file, lambda it: fs.cat([it, "fine"], on_error="omit")):
+                with pytest.raises(errors.P2pfsError):
+                    read(path)
