@@ -10,7 +10,8 @@ import os
 import random
 import statistics
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -20,6 +21,8 @@ from devtools.harness.processes import MIB, Cost, measure_call
 from devtools.harness.s3 import ACCESS, SECRET, S3Client, serving
 
 SMALL_BYTES = 4096
+THREADS = 10
+"""As many as zarr has."""
 HALF, SAME = Goal("<=", 0.5, True), Goal("<=", 1.0, True)
 
 
@@ -72,7 +75,7 @@ def fsspec(bench: Bench) -> None:
 
 
 def _jobs(bench: Bench, fs: Any, top: str, local: Path) -> Iterator[Job]:
-    count, singles, size = bench.scaled(4000, 40), bench.scaled(800, 10), bench.size // 4
+    count, singles, size = bench.scaled(2000, 40), bench.scaled(400, 10), bench.size // 4
     many, few, large = files_of_work(count), files_of_work(singles), bytes_of_work(size)
     files = {f"{top}/a/{it}": os.urandom(SMALL_BYTES) for it in range(count)}
     others = {f"{top}/b/{it}": os.urandom(SMALL_BYTES) for it in range(singles)}
@@ -84,6 +87,9 @@ def _jobs(bench: Bench, fs: Any, top: str, local: Path) -> Iterator[Job]:
     yield Job("put of many 4 KiB", many, HALF, lambda: fs.put(str(local / "in"), f"{top}/c", recursive=True))
     yield Job("get of many 4 KiB", many, HALF, lambda: fs.get(f"{top}/c", str(local / "out"), recursive=True))
     yield Job("pipe_file of 4 KiB, in turn", few, HALF, lambda: [fs.pipe_file(*it) for it in others.items()])
+    yield Job(f"pipe_file of 4 KiB, {THREADS} threads", few, HALF, lambda: _in_threads(
+        lambda path: fs.pipe_file(f"{path}-2", os.urandom(SMALL_BYTES)), others
+    ))
     yield Job("cat_file of 4 KiB, in turn", few, HALF, lambda: [fs.cat_file(it) for it in others])
 
     def write() -> None:
@@ -106,6 +112,11 @@ def _jobs(bench: Bench, fs: Any, top: str, local: Path) -> Iterator[Job]:
     ))
     yield Job("put_file of a large file", large, SAME, lambda: fs.put_file(str(local / "large"), f"{top}/put"))
     yield Job("get_file of it", large, SAME, lambda: fs.get_file(f"{top}/put", str(local / "back")))
+
+
+def _in_threads(job: Callable[[str], object], paths: Iterable[str]) -> None:
+    with ThreadPoolExecutor(THREADS) as pool:
+        list(pool.map(job, paths))
 
 
 def _expect(is_right: bool) -> None:

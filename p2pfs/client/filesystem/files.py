@@ -10,18 +10,39 @@ from p2pfs.client.filesystem import reads
 from p2pfs.client.filesystem.names import Item
 from p2pfs.client.upload.writer import VersionWriter
 
+MIN_AHEAD_BYTES, MAX_AHEAD_BYTES = 256 << 10, 16 << 20
+LINE_BYTES = 4096
+
 
 class Reader(AbstractBufferedFile):  # type: ignore[misc]
-    """Reads the version that was opened, also after pickling."""
+    """Reads the version that was opened, also after pickling. It reads ahead further while it is read in order."""
+
+    DEFAULT_BLOCK_SIZE = MIN_AHEAD_BYTES
 
     def __init__(self, fs: Any, item: Item, options: dict[str, Any], position: int = 0) -> None:
         self._item, self._options, self._whole = item, options, reads.Wanted.of(item.path, item)
         self.details = item.info()
+        self._fetched_to, self._is_adaptive = -1, False  # some caches fetch while they are made
         super().__init__(fs, item.path, **options)
+        self._is_adaptive = options.get("block_size") is None and self.cache.name == "readahead"
         self.seek(position)
 
     def _fetch_range(self, start: int, end: int) -> bytes:
+        if self._is_adaptive:
+            grown = min(4 * self.cache.blocksize, MAX_AHEAD_BYTES)
+            self.cache.blocksize, self._fetched_to = grown if start == self._fetched_to else MIN_AHEAD_BYTES, end
         return reads.read_one(self.fs.client, self._whole._replace(start=start, stop=min(end, self._whole.size)))
+
+    def readline(self, size: int | None = -1) -> bytes:
+        """Return a line. fsspec would copy a whole block for each, and step back out of its cache."""
+        line, left = bytearray(), self.size if size is None or size < 0 else size
+        while not line.endswith(b"\n"):
+            cached = getattr(self.cache, "end", 0) - self.loc
+            if not (piece := self.read(min(LINE_BYTES, left - len(line), cached if cached > 0 else LINE_BYTES))):
+                break
+            line += piece[: (end := piece.find(b"\n") + 1 or len(piece))]
+            self.seek(end - len(piece), io.SEEK_CUR)
+        return bytes(line)
 
     def __reduce__(self) -> tuple[Callable[..., Reader], tuple[Any, ...]]:
         return Reader, (self.fs, self._item, self._options, self.loc)

@@ -3,6 +3,7 @@
 import bisect
 import collections
 import errno
+import io
 import itertools
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -116,10 +117,11 @@ def _read_ranges(client: Client, batch: list[Wanted]) -> list[Outcome]:
 def _read_file(client: Client, source: Source, ranges: list[Range]) -> bytes:
     """Return ascending ranges that do not overlap, joined. The node reads each leaf once."""
     if len(ranges) == 1:
-        data = b"".join(client.read(source.ref, ranges[0][0], delta.total_bytes(ranges)))
+        pieces = client.read(source.ref, ranges[0][0], delta.total_bytes(ranges))
     else:
-        parts = client._calls.stream(client._deadline(), RANGES, FileRanges(source.ref, ranges))
-        data = b"".join(zstd_frames.unpack(parts))
+        pieces = zstd_frames.unpack(client._calls.stream(client._deadline(), RANGES, FileRanges(source.ref, ranges)))
+    (buffer := io.BytesIO()).writelines(pieces)  # a join would hold everything twice
+    data = buffer.getvalue()
     if len(data) != delta.total_bytes(ranges):
         raise errors.Corrupt(f"{source.ref} does not have the size with which it is listed")
     return data

@@ -17,10 +17,12 @@ from p2pfs import errors
 from p2pfs.client.client import Client
 from p2pfs.client.filesystem import reads, writes
 from p2pfs.client.filesystem.files import Compressing, DeferredWriter, Reader
+from p2pfs.client.filesystem.gather import Gatherer
 from p2pfs.client.filesystem.names import Item, Names, os_error
 from p2pfs.client.filesystem.reads import Wanted
 from p2pfs.client.filesystem.tree import Plan, Tree
 from p2pfs.client.upload.writer import VersionWriter
+from p2pfs.protocol.verbs import MAX_SMALL
 
 MAX_IDLE = 32
 """Libraries call from many threads, and a TLS connection costs more than a small file."""
@@ -44,6 +46,7 @@ class P2pfsFileSystem(Tree):
         self.names = Names(self.client)
         self._options = writes.Options(replicas, parity, keep, expires_s, chunker).updated({"encrypt": encrypt})
         self._encrypt = encrypt
+        self._gatherer = Gatherer(lambda files: self._write(files, "overwrite", DEFAULT_CALLBACK, {}))
 
     def modified(self, path: str) -> datetime.datetime:
         """Return when the version was stored. For a folder of names, or a CID without a pin, that is 1970."""
@@ -65,8 +68,8 @@ class P2pfsFileSystem(Tree):
         cache_options: dict[str, Any] | None = None, cache_type: str = "readahead", **kwargs: Any,
     ) -> Reader | VersionWriter:
         if mode == "rb":
-            options = {"block_size": block_size or self.blocksize, "cache_type": cache_type}
-            return Reader(self, self.names.item(path), options | {"cache_options": cache_options})
+            options = {"block_size": block_size, "cache_type": cache_type, "cache_options": cache_options}
+            return Reader(self, self.names.item(path), options)
         if mode not in ("wb", "xb", "ab"):
             raise ValueError(f"mode {mode!r}: a file is read, written or appended to")
         writer = self._writer({path}, mode == "xb", kwargs)
@@ -184,7 +187,11 @@ class P2pfsFileSystem(Tree):
             self._strip_protocol(name): it if isinstance(it, bytes) else bytes(memoryview(it))
             for name, it in values.items()
         }
-        self._write(files, mode, DEFAULT_CALLBACK, kwargs)
+        is_plain = mode == "overwrite" and not kwargs and not self._intrans
+        if is_plain and len(files) == 1 and sum(map(len, files.values())) <= MAX_SMALL:
+            self._gatherer.write(*files.popitem())
+        else:
+            self._write(files, mode, DEFAULT_CALLBACK, kwargs)
 
     def pipe_file(self, path: str, value: Any, mode: str = "overwrite", **kwargs: Any) -> None:
         """Store bytes at a path."""

@@ -88,7 +88,7 @@ def run_user_commands(anywhere: str, tmp_path: Path, homes: dict[str, dict[str, 
 def test_the_python_example_runs(cluster: Cluster, tmp_path: Path) -> None:
     node = cluster[0]
     (tmp_path / "model.bin").write_bytes(random.randbytes(2 * ONE_MIB))
-    (example,) = code_blocks(read_page("SCRIPTING.md"), "python")
+    example = code_blocks(read_page("SCRIPTING.md"), "python")[0]  # tests/cluster/python runs the others
     (tmp_path / "example.py").write_text(f"{example}\nassert tail == open('model.bin', 'rb').read()[-1024:]\n")
     shell("python example.py", tmp_path, P2PFS_NODE=str(node.control))
     assert (tmp_path / "copy.bin").read_bytes() == (tmp_path / "model.bin").read_bytes()

@@ -4,6 +4,10 @@ import importlib
 
 import pytest
 
+from p2pfs import Client
+from tests.cluster.operations.documented_commands import code_blocks
+from tests.doc_pages import read_page
+
 pytestmark = pytest.mark.slow
 
 
@@ -95,3 +99,12 @@ def test_dask(fs, top, table):
     frames.from_pandas(table, npartitions=3).to_csv(f"p2pfs://{top}/b/*.csv", index=False)
     parts = frames.read_csv(f"p2pfs://{top}/b/*.csv", blocksize=300_000)
     assert parts.x.sum().compute(scheduler="processes", num_workers=2) == table.x.sum()
+
+
+def test_the_examples_of_the_manual_run(fs, table):
+    modules = {it.__name__: it for it in load("fsspec", "pandas", "pickle")}
+    names = modules | {"Client": Client, "model": [1.0], "lines": ["a", "b"], "table": table}
+    for example in code_blocks(read_page("SCRIPTING.md"), "python")[1:]:
+        exec(example.replace("@2026-", "@2200-"), names)
+    assert names["texts"] == {"nlp/a.txt": b"one", "nlp/b.txt": b"two", "nlp/log.txt": b"ab"}
+    assert names["table"].equals(table) and modules["pickle"].loads(fs.cat("nlp/model.pt")) == [1.0]

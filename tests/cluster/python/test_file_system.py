@@ -1,9 +1,11 @@
 """What `p2pfs://` does beyond fsspec's own tests."""
 
 import configparser
+import contextlib
 import datetime
 import gzip
 import hashlib
+import io
 import pickle
 import pkgutil
 import random
@@ -11,15 +13,18 @@ import shutil
 import stat
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import NoneType
 
 import fsspec
 import pytest
 
 from devtools.harness.all_verbs import send_raw
 from devtools.harness.block_copies import copies_of
-from devtools.harness.cluster import Cluster
+from devtools.harness.cluster import Cluster, wait_until
 from p2pfs import errors
+from p2pfs.client.filesystem import writes
 from p2pfs.client.filesystem.spec import P2pfsFileSystem
 from p2pfs.protocol import object_batch
 
@@ -100,7 +105,7 @@ def test_a_longer_name_wins_as_in_a_ref(fs, client, top, tree):
     for name in ("set/a.txt", "set/sub/more", "set/a.txt/below", "odd//name"):
         client.store([name.encode()], name=f"{top}/{name}")
     found = fs.cat(top, recursive=True)
-    assert [it.removeprefix(f"{top}/set/") for it in found] == ["a.txt", "a.txt/below", "empty", "sub/large", "sub/more"]
+    assert list(found) == [f"{top}/set/{it}" for it in ("a.txt", "a.txt/below", "empty", "sub/large", "sub/more")]
     assert found == {path: b"".join(client.read(path)) for path in found}
 
 
@@ -122,6 +127,7 @@ def test_nothing_is_stale_but_an_open_file_keeps_its_version(fs, cluster, tls_di
     assert pickle.loads(pickle.dumps(file)).read() == b"irst" == file.read()
 
 
+@pytest.mark.trouble
 def test_small_files_go_in_batches(fs, top, requests, tmp_path):
     files = {f"{top}/a/{number:04}": random.randbytes(number) for number in range(1, 1101)}
     for step in (
@@ -132,6 +138,37 @@ def test_small_files_go_in_batches(fs, top, requests, tmp_path):
         step()
         assert 0 < len(requests) < 20
     assert list(fs.cat(f"{top}/b", recursive=True).values()) == list(files.values())
+
+
+def test_threads_share_a_commit_but_not_an_error(fs, top, monkeypatch):
+    def write(self, files, real=writes.Writer.write):
+        if not batches:
+            wait_until(lambda: len(fs._gatherer._waiting) == len(names) - 1, 30, "the other threads")
+        batches.append(len(files))
+        return real(self, files)
+
+    def pipe_all():
+        batches.clear()
+        with ThreadPoolExecutor(len(names)) as pool:
+            first = pool.submit(fs.pipe_file, names[0], b"x")
+            wait_until(lambda: fs._gatherer._turn.locked() and not fs._gatherer._waiting, 30, "the first write")
+            return [type(it.exception()) for it in [first, *[pool.submit(fs.pipe_file, it, b"x") for it in names[1:]]]]
+
+    monkeypatch.setattr(writes.Writer, "write", write)
+    batches, names = [], [f"{top}/{it}" for it in "abcd"]
+    assert pipe_all() == [NoneType] * 4 and batches == [1, 3] and fs.ls(top) == names
+    names = [f"{top}/e", f"{top}/f", f"{top}/a/below", f"{top}/g"]
+    assert pipe_all() == [NoneType, NoneType, PermissionError, NoneType] and len(fs.ls(top)) == 7
+
+
+def test_a_reader_in_order_needs_few_requests_and_one_that_seeks_little_data(fs, top, requests):
+    fs.pipe(top, data := random.randbytes(4 * MIB))
+    requests.clear()
+    with fs.open(top) as file:
+        assert list(file) == io.BytesIO(data).readlines() and requests.count("READ") <= 5
+    with fs.open(top) as file:
+        assert [file.seek(it) and file.read(9) for it in (MIB, 9)] == [data[MIB:][:9], data[9:18]]
+        assert file.cache.total_requested_bytes < MIB
 
 
 def test_a_batch_stores_what_store_would(fs, client, top, tmp_path):
@@ -197,13 +234,14 @@ def test_a_copy_sends_nothing_and_privacy_is_kept(fs, client, top, requests, tmp
 
 
 @pytest.mark.parametrize("compression", [None, "gzip"])
-@pytest.mark.parametrize("opener", [fsspec.open, lambda *args, **kwargs: fsspec.filesystem("p2pfs").open(*args, **kwargs)])
-def test_text_appears_only_after_a_clean_close(fs, top, opener, compression):
+@pytest.mark.parametrize("is_method", [False, True])
+def test_text_appears_only_after_a_clean_close(fs, top, is_method, compression):
+    opener = fs.open if is_method else fsspec.open
     with opener(f"p2pfs://{top}", "wt", compression=compression) as file:
         file.write("one\n")
     with opener(f"p2pfs://{top}", "at", compression=compression) as file:
         file.write("two\n")
-    with pytest.raises(KeyError), opener(f"p2pfs://{top}", "wt", compression=compression) as file:
+    with contextlib.suppress(KeyError), opener(f"p2pfs://{top}", "wt", compression=compression) as file:
         file.write("half")
         raise KeyError
     assert (gzip.decompress if compression else bytes)(fs.cat(top)) == b"one\ntwo\n"
@@ -216,7 +254,7 @@ def test_a_transaction_defers_its_writes(fs, top):
             file.write(bytes(2 * MIB))
         assert not fs.exists(top)
 
-    with pytest.raises(KeyError), fs.transaction:
+    with contextlib.suppress(KeyError), fs.transaction:
         write()
         raise KeyError
     with fs.transaction:

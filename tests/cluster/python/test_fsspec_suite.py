@@ -5,7 +5,15 @@ import posixpath
 import pytest
 from fsspec.tests import abstract
 
+from devtools.harness.cluster import Cluster
+
 pytestmark = pytest.mark.trouble
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("cluster"), 1) as nodes:
+        yield nodes
 
 
 class Fixtures(abstract.AbstractFixtures):

@@ -1,7 +1,6 @@
 """`Client.open(name, "wb")`, `store` of an iterable, and a client in another process."""
 
 import array
-import gc
 import gzip
 import io
 import multiprocessing
@@ -57,7 +56,7 @@ def test_the_version_appears_with_the_close(client, top, size):
 @SIZES
 @pytest.mark.parametrize("wrap", [lambda it: it, io.BufferedWriter, lambda it: io.TextIOWrapper(it, "ascii")])
 def test_nothing_appears_after_an_exception(client, top, size, wrap):
-    with pytest.raises(KeyError), wrap(client.open(top, "wb")) as file:
+    with pytest.raises(KeyError), wrap(client.open(top, "wb")) as file:  # noqa: PT012
         file.write("x" * size if isinstance(file, io.TextIOWrapper) else bytes(size))
         raise KeyError
     assert not is_stored(client, top)
@@ -66,11 +65,10 @@ def test_nothing_appears_after_an_exception(client, top, size, wrap):
 @SIZES
 @pytest.mark.parametrize("wrap", [lambda it: it, io.BufferedWriter, io.TextIOWrapper])
 def test_nothing_appears_without_a_close(client, top, size, wrap):
-    file = wrap(client.open(top, "wb"))
-    getattr(file, "buffer", file).write(bytes(size))
+    files = [wrap(client.open(top, "wb"))]
+    getattr(files[0], "buffer", files[0]).write(bytes(size))
     with pytest.warns(RuntimeWarning, match="was not closed"):
-        del file
-        gc.collect()
+        files.clear()
     assert not is_stored(client, top)
 
 
@@ -97,8 +95,7 @@ def test_a_handler_can_save_a_file_and_is_told_if_it_has_not(client, top):
 def test_a_failed_write_cannot_be_overlooked(client, top):
     file = client.open(top, "wb", chunker="none")
     with pytest.raises(errors.UsageError, match="no chunker"):
-        for _ in range(100):
-            file.write(bytes(MIB))
+        file.writelines([bytes(MIB)] * 100)
     with pytest.raises(errors.Interrupted, match="a write has failed"):
         file.close()
     assert not is_stored(client, top)
