@@ -95,6 +95,8 @@ class LookupHandlers:
         if root is None:
             return found
         self.stripes.loader.reads.note_read(root)
+        if pin is None and not self._exists(root):
+            return found
         cid, size = root, None
         if inside:
             try:
@@ -108,6 +110,11 @@ class LookupHandlers:
         return found._replace(
             cid=cid, type=kind, size=size or 0, created=pin and pin.created, is_private=_is_private(pin, inside)
         )
+
+    def _exists(self, cid: CID) -> bool:
+        with contextlib.suppress(errors.NotFound):
+            return bool(self.reader.entry(cid))
+        return False
 
     def _branch(self, cid: CID) -> bytes:
         try:

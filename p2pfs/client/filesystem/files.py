@@ -2,36 +2,33 @@
 
 import io
 from collections.abc import Buffer, Callable
+from functools import partial
 from typing import IO, Any
 
 from fsspec.spec import AbstractBufferedFile
 
+from p2pfs.client.client import Client
 from p2pfs.client.filesystem import reads
 from p2pfs.client.filesystem.names import Item
+from p2pfs.client.filesystem.read_ahead import ReadAhead
 from p2pfs.client.upload.writer import VersionWriter
 
-MIN_AHEAD_BYTES, MAX_AHEAD_BYTES = 256 << 10, 16 << 20
 LINE_BYTES = 4096
 
 
 class Reader(AbstractBufferedFile):  # type: ignore[misc]
-    """Reads the version that was opened, also after pickling. It reads ahead further while it is read in order."""
-
-    DEFAULT_BLOCK_SIZE = MIN_AHEAD_BYTES
+    """Reads the version that was opened, also after pickling."""
 
     def __init__(self, fs: Any, item: Item, options: dict[str, Any], position: int = 0) -> None:
         self._item, self._options, self._whole = item, options, reads.Wanted.of(item.path, item)
         self.details = item.info()
-        self._fetched_to, self._is_adaptive = -1, False  # some caches fetch while they are made
-        super().__init__(fs, item.path, **options)
-        self._is_adaptive = options.get("block_size") is None and self.cache.name == "readahead"
+        super().__init__(fs, item.path, **options | {"cache_type": options.get("cache_type") or "readahead"})
+        if not any(options.values()):
+            self.cache = ReadAhead(partial(_read_range, fs.client, self._whole), item.size)
         self.seek(position)
 
     def _fetch_range(self, start: int, end: int) -> bytes:
-        if self._is_adaptive:
-            grown = min(4 * self.cache.blocksize, MAX_AHEAD_BYTES)
-            self.cache.blocksize, self._fetched_to = grown if start == self._fetched_to else MIN_AHEAD_BYTES, end
-        return reads.read_one(self.fs.client, self._whole._replace(start=start, stop=min(end, self._whole.size)))
+        return _read_range(self.fs.client, self._whole, start, end)
 
     def readline(self, size: int | None = -1) -> bytes:
         """Return a line. fsspec would copy a whole block for each, and step back out of its cache."""
@@ -46,6 +43,10 @@ class Reader(AbstractBufferedFile):  # type: ignore[misc]
 
     def __reduce__(self) -> tuple[Callable[..., Reader], tuple[Any, ...]]:
         return Reader, (self.fs, self._item, self._options, self.loc)
+
+
+def _read_range(client: Client, file: reads.Wanted, start: int, stop: int) -> bytes:
+    return reads.read_one(client, file._replace(start=start, stop=min(stop, file.size)))
 
 
 class DeferredWriter(VersionWriter):

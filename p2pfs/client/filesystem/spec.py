@@ -65,7 +65,7 @@ class P2pfsFileSystem(Tree):
 
     def _open(
         self, path: str, mode: str = "rb", block_size: int | None = None, autocommit: bool = True,
-        cache_options: dict[str, Any] | None = None, cache_type: str = "readahead", **kwargs: Any,
+        cache_options: dict[str, Any] | None = None, cache_type: str | None = None, **kwargs: Any,
     ) -> Reader | VersionWriter:
         if mode == "rb":
             options = {"block_size": block_size, "cache_type": cache_type, "cache_options": cache_options}

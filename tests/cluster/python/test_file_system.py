@@ -62,6 +62,8 @@ def test_a_directory_is_read_by_name_date_and_cid(fs, top, tree, tmp_path):
             file.seek(-10, 2)
             assert file.read() == files["sub/large"][-10:]
     assert not fs.exists(f"{top}/set@2000-01-01Z") and fs.du(top) == sum(map(len, files.values()))
+    unknown = fs.client.store([random.randbytes(9)], dry_run=True).cid
+    assert not fs.exists(str(unknown)) and fs.cat(fs.info(f"{cid}/a.txt")["cid"]) == files["a.txt"]
     fs.get(top, "copy", recursive=True)
     assert {name: (tmp_path / "copy/set" / name).read_bytes() for name in files} == files
     with pytest.raises(IsADirectoryError):
@@ -169,6 +171,13 @@ def test_a_reader_in_order_needs_few_requests_and_one_that_seeks_little_data(fs,
     with fs.open(top) as file:
         assert [file.seek(it) and file.read(9) for it in (MIB, 9)] == [data[MIB:][:9], data[9:18]]
         assert file.cache.total_requested_bytes < MIB
+    for options in ({}, {"block_size": 100_000}, {"cache_type": "blockcache"}, {"cache_type": "all"}):
+        rng, model = random.Random(0), io.BytesIO(data)
+        with fs.open(top, **options) as file:
+            for _ in range(12):
+                offset, length = rng.choice([file.tell()] * 2 + [rng.randrange(5 * MIB)]), rng.randrange(MIB)
+                assert file.seek(offset) == model.seek(offset)
+                assert (file.read(length), file.readline(200)) == (model.read(length), model.readline(200))
 
 
 def test_a_batch_stores_what_store_would(fs, client, top, tmp_path):
