@@ -17,6 +17,7 @@ class ReadAhead(BaseCache):  # type: ignore[misc]
 
     def __init__(self, fetcher: Callable[[int, int], bytes], size: int) -> None:
         super().__init__(MIN_BYTES, fetcher, size)
+        self.blocksize: int = MIN_BYTES
         self.end = 0
         """That of the window."""
         self._data = b""
