@@ -56,12 +56,6 @@ class SmallPinOptions(NamedTuple):
     default_chunker: str | None = None
 
 
-class PinsLeft(NamedTuple):
-    """The names that were not stored, because parity would cut their content. Each needs a STORE."""
-
-    names: list[str]
-
-
 LOOKUP = Streaming("LOOKUP", Paths, Found, NOTHING, Right.READ, MAX_MESSAGE)
-PUTPINS = Streaming("PUTPINS", bytes, Progress, PinsLeft, Right.STORE, MAX_MESSAGE)
+PUTPINS = Streaming("PUTPINS", bytes, Progress, NOTHING, Right.STORE, MAX_MESSAGE)
 """Takes a batch as in `protocol/object_batch.py`."""

@@ -15,10 +15,9 @@ from p2pfs.formats.ipld.balanced import DagLink
 from p2pfs.formats.ipld.import_profile import profile
 from p2pfs.formats.json_records import decode
 from p2pfs.formats.source_notes import SourceNotes
-from p2pfs.formats.stripes.pieces import MIN_LEAF_BYTES
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
-from p2pfs.pins.batch_verbs import PUTPINS, PinsLeft, SmallPin, SmallPinOptions
+from p2pfs.pins.batch_verbs import PUTPINS, SmallPin, SmallPinOptions
 from p2pfs.pins.store import check_retention
 from p2pfs.pins.verbs import StoreOptions
 from p2pfs.pins.versions import Versions, checked_name
@@ -39,7 +38,7 @@ class BatchStoreHandlers:
     versions: Versions
 
     @handles(PUTPINS)
-    def put_pins(self, session: Session, request: bytes) -> PinsLeft:
+    def put_pins(self, session: Session, request: bytes) -> None:
         """Pin each content under its name. After an error, some may exist."""
         given, files = _parse(request)
         options = StoreOptions(
@@ -50,24 +49,22 @@ class BatchStoreHandlers:
         policy = self.policies.requested_policy(options.parity, options.replicas)
         if policy.is_coded and options.parity:
             self.policies.require_capacity(policy)
-        left = [it for it, data in files.items() if policy.is_coded and len(data) > MIN_LEAF_BYTES]
-        if files := {it: data for it, data in files.items() if it not in left}:
-            links: dict[SmallPin, DagLink] = {}
-            upload = self.uploads.open_upload(policy, chunker=given.default_chunker, is_one_of_many=True)
-            with reading_own_blocks(), ingest_progress(session, upload.ingest), upload:
-                for file, data in files.items():
-                    upload.ingest.small_file(data, functools.partial(links.__setitem__, file))
-                upload.finish()
-                pins = [
-                    self._new_pin(file, data, links[file], options, given.chunker, upload.ingest.profile.chunker)
-                    for file, data in files.items()
-                ]
-                session.check_awaited()
-                self.versions.commit_pins(upload, pins, rights)
-                if options.keep is not None:
-                    for pin in pins:
-                        self.versions.prune_versions(pin, options.keep, is_complete=True)
-        return PinsLeft([it.name for it in left])
+        links: dict[SmallPin, DagLink] = {}
+        # Even with parity, a file this small gets replicas.
+        upload = self.uploads.open_upload(policy, has_stripes=False, chunker=given.default_chunker, is_one_of_many=True)
+        with reading_own_blocks(), ingest_progress(session, upload.ingest), upload:
+            for file, data in files.items():
+                upload.ingest.small_file(data, functools.partial(links.__setitem__, file))
+            upload.finish()
+            pins = [
+                self._new_pin(file, data, links[file], options, given.chunker, upload.ingest.profile.chunker)
+                for file, data in files.items()
+            ]
+            session.check_awaited()
+            self.versions.commit_pins(upload, pins, rights)
+            if options.keep is not None:
+                for pin in pins:
+                    self.versions.prune_versions(pin, options.keep, is_complete=True)
 
     def _new_pin(
         self, file: SmallPin, data: bytes, link: DagLink, options: StoreOptions, chunker: str | None, default: str

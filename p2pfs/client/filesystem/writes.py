@@ -105,7 +105,7 @@ class Writer:
                 left.append(name)
         if items:
             options = SmallPinOptions(*self._options, self._client._secrets.settings.chunker)
-            left += self._client._call(PUTPINS, object_batch.pack([(options._asdict(), None), *items])).names
+            self._client._call(PUTPINS, object_batch.pack([(options._asdict(), None), *items]))
         for name in left:
             self._write_one(name, files[name])
         return names

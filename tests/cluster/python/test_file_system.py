@@ -193,9 +193,9 @@ def test_a_batch_stores_what_store_would(fs, client, top, tmp_path):
 def test_a_batch_gets_parity_as_a_store_does(fs, client, top):
     files = {f"{top}/{size}": random.randbytes(size) for size in (100, 40_000, 50_000)}
     fs.pipe(files, parity="2+1")
-    for name, data in files.items():
-        coding = client.store([random.randbytes(len(data))], parity="2+1").coding
-        assert client.stat(name).coding.count(",") == coding.count(",") and fs.cat(name) == data
+    single = client.store([random.randbytes(50_000)], parity="2+1")
+    assert {(it.coding, it.replicas) for it in client.pins(pattern=f"{top}/*")} == {(single.coding, single.replicas)}
+    assert fs.cat(list(files)) == files
 
 
 @pytest.mark.parametrize("items", [
