@@ -22,7 +22,7 @@ Ref = str | CID | os.PathLike[str]
 _TYPE_NAMES = {
     str: "text", bytes: "bytes", int: "a whole number", float: "a number", CID: "a CID",
     os.PathLike: "a path", typing.IO: "an open binary file", collections.abc.Callable: "a function",
-    collections.abc.Sequence: "a list",
+    collections.abc.Sequence: "a list", collections.abc.Iterable: "an iterable of bytes",
 }
 
 

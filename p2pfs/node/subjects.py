@@ -68,12 +68,14 @@ from p2pfs.pins.inform_holders import PinPublisher
 from p2pfs.pins.limited import Limiter
 from p2pfs.pins.link_object import LinkHandlers
 from p2pfs.pins.list_pins import ListHandlers
+from p2pfs.pins.lookup import LookupHandlers
 from p2pfs.pins.read import ReadHandlers
 from p2pfs.pins.remove_and_restore import RemoveHandlers
 from p2pfs.pins.resolve_ref import Resolver
 from p2pfs.pins.snapshot import Snapshots
 from p2pfs.pins.stat_and_list import StatHandlers
 from p2pfs.pins.store import StoreHandlers
+from p2pfs.pins.store_batch import BatchStoreHandlers
 from p2pfs.pins.versions import Versions
 from p2pfs.repair.scrub.parity_check import ParityCheck
 from p2pfs.repair.scrub.scrub import Scrub
@@ -159,6 +161,8 @@ class Subjects:
             StoreHandlers(
                 config, cluster, objects, stripes, uploads, reader, disk_reports, catalog, streams, policies, versions
             ),
+            BatchStoreHandlers(uploads, catalog, policies, versions),
+            LookupHandlers(config, engine.anti_entropy, stripes, reader, catalog),
             ReadHandlers(master_keys, stripes, reader, resolver, engine.small_reader, streams),
             DifferenceHandlers(config, local, stripes, reader, resolver, versions, streams),
             StatHandlers(engine.paced_buffers, objects, engine.fetcher, reader, catalog, resolver),

@@ -4,6 +4,7 @@ import time
 from collections.abc import Iterator
 
 from p2pfs import errors
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.zstd_frames import Decompressor
 from p2pfs.net.server import Session
 from p2pfs.protocol.verbs import MAX_SMALL
@@ -28,6 +29,8 @@ class PartReader:
         self._silent_s = 0.0
         self.is_eof = False
         self.is_dropped = False
+        self.expected: CID | None = None
+        """The CID that the client has computed. Of a stream, it knows that only at the end."""
 
     def read_arrived(self, view: memoryview) -> int:
         """See `Source.read_arrived`."""
@@ -61,6 +64,8 @@ class PartReader:
                 self._remaining, self._is_compressed = record.length, kind == "ZSTD"
             elif kind == "COPY" and self._reuse is not None:
                 self._pieces = self._reuse.copy(*record.args)
+            elif kind == "EXPECT" and self._reuse is not None:
+                self.expected = record.args[0]
             else:
                 raise errors.ProtocolError(f"{kind} is not allowed inside a file")
         return bool(self._piece or self._remaining)

@@ -189,14 +189,14 @@ class RecordParser:
             if len(data) > MAX_SMALL:
                 raise errors.ProtocolError(f"{quote_name(name)} has more than the {size} bytes of its EXPECT")
             if not parts.is_dropped:
-                self._ingest.small_file(data, self._file_callback(name, cid), attributes)
+                self._ingest.small_file(data, self._file_callback(name, parts.expected or cid), attributes)
         else:
             add_stream(file := self._new_file(attributes), parts, self._intake)
             if parts.is_dropped:
                 file.wait()
                 file.drop()
             else:
-                self._finish(name, file, cid)
+                self._finish(name, file, parts.expected or cid)
         self._is_dropped = parts.is_dropped
         if parts.is_dropped and self._reuse is not None:
             self._reuse.reused_bytes = reused_before

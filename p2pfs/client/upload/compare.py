@@ -16,7 +16,8 @@ from p2pfs.client.download.dir_blocks import fetch_batch
 from p2pfs.client.download.matching_ranges import loader
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
-from p2pfs.client.upload.plan import Entry, Leaf, Plan, StoredRange, Way
+from p2pfs.client.upload.plan import Entry, Plan, Way
+from p2pfs.client.upload.windows import UNUSABLE, Base, Window, compare_windows
 from p2pfs.formats import delta
 from p2pfs.formats.delta import MARGIN_BYTES, WINDOW_BYTES, Chunk, FileRanges
 from p2pfs.formats.ipld import branch, dag, hamt
@@ -35,8 +36,6 @@ from p2pfs.protocol.verbs import MAX_MESSAGE
 MAX_LEAVES_PER_STEP = 1024
 CHUNKER_LOSS_BYTES = 512 << 10
 """What a content-defined chunker could not share at the two ends of shifted content."""
-UNUSABLE = (errors.NotFound, errors.Unavailable, errors.Corrupt, errors.Malformed, errors.UsageError)
-"""The errors of a base that cannot be read, or is of another type. It is then done without."""
 
 
 class _Shard(NamedTuple):
@@ -51,17 +50,6 @@ class _Run(NamedTuple):
 
     hashes: range
     links: dict[bytes, PBLink]
-
-
-class _Window(NamedTuple):
-    """Consecutive leaves of a file, and what its base has there."""
-
-    file: Entry
-    leaves: list[Leaf]
-    in_base: dict[Multihash, int]
-    """The offsets of the base's leaves."""
-    spare: FileRanges
-    """What the base has and the file has not."""
 
 
 class Comparison:
@@ -169,34 +157,29 @@ class Comparison:
 
     def decide_files(self) -> None:
         """Find what need not be sent of the files that the cluster lacks."""
-        step: list[_Window] = []
+        step: list[tuple[Entry, Window]] = []
         leaves = size = 0
         for file in self._with_bases(self._plan.sent_files(delta.MIN_FILE_BYTES)):
             is_own_leaf = file.link is not None and CID.decode(file.link).is_leaf
             if (is_own_leaf and file.base is None) or not self._plan.find_leaves(file):
                 continue
             for start in range(0, file.size, WINDOW_BYTES):
-                step.append(window := self._window(file, start))
-                leaves += len(window.leaves) + len(window.spare.ranges)
-                size += max(window.spare.size, min(WINDOW_BYTES, file.size - start))
+                step.append((file, window := self._window(file, start)))
+                leaves += len(window.leaves) + len(window.base.spare.ranges)
+                size += max(window.base.spare.size, min(WINDOW_BYTES, file.size - start))
                 if leaves >= MAX_LEAVES_PER_STEP or size >= WINDOW_BYTES:
                     self._decide_windows(step)
                     step, leaves, size = [], 0, 0
         self._decide_windows(step)
 
-    def _window(self, file: Entry, start: int) -> _Window:
+    def _window(self, file: Entry, start: int) -> Window:
         first, last = max(0, start - MARGIN_BYTES), start + WINDOW_BYTES + MARGIN_BYTES
         nearby = self._plan.leaves(file, first - self._plan.profile.max_leaf_bytes, last)
         wanted = {leaf.multihash for leaf in nearby}
-        spans = self._base_spans(file, first, last)
-        spare = delta.joined((it.offset, it.offset + it.length) for it in spans if it.cid.multihash not in wanted)
-        return _Window(
-            file, [leaf for leaf in nearby if start <= leaf.offset < start + WINDOW_BYTES],
-            {it.cid.multihash: it.offset - it.skip for it in spans if it.cid.is_leaf},
-            FileRanges(
-                str(CID.decode(file.base)) if file.base else "", spare[: delta.MAX_RANGES // 2],
-                delta.chunk_bytes_for(file.size),
-            ),
+        cid = CID.decode(file.base) if file.base else None
+        return Window(
+            [leaf for leaf in nearby if start <= leaf.offset < start + WINDOW_BYTES],
+            Base.of(cid, self._base_spans(file, first, last), wanted, file.size), functools.partial(_own_chunks, file),
         )
 
     def _base_spans(self, file: Entry, start: int, stop: int) -> list[Span]:
@@ -210,22 +193,12 @@ class Comparison:
             return list(dag.spans(self._load, base, start, stop))
         return []
 
-    def _decide_windows(self, windows: list[_Window]) -> None:
-        asked = (leaf.cid for window in windows for leaf in window.leaves if leaf.multihash not in window.in_base)
-        lacking = chunks.missing(self._calls, self._deadline, asked)
-        pairs: list[chunks.Pair] = []
-        for window in windows:
-            self._plan.add_copies(window.file, _whole_leaves(window, lacking))
-            ranges = delta.joined((it.offset, it.offset + it.length) for it in window.leaves if it.cid in lacking)
-            pairs.append(chunks.Pair(window.spare, ranges, functools.partial(_own_chunks, window.file)))
-        describe = functools.partial(chunks.stored_chunks, self._calls, self._deadline)
-        # The chunks do not fit the ranges if a link in an imported base claims more bytes than its leaf has.
-        with contextlib.suppress(*UNUSABLE, errors.ProtocolError):
-            for window, (old, own) in zip(windows, chunks.of_both(pairs, describe), strict=True):
-                copies, base = delta.find_copies(own, old) if old else [], window.file.base or b""
-                self._plan.add_copies(window.file, (StoredRange(*it[:2], CID.decode(base), it.source) for it in copies))
-                shifted = (it.length for it in copies if it.offset != it.source)
-                self.shifted_bytes += sum(max(0, length - CHUNKER_LOSS_BYTES) for length in shifted)
+    def _decide_windows(self, step: list[tuple[Entry, Window]]) -> None:
+        found = compare_windows(self._calls, self._deadline, [window for _, window in step])
+        for (file, _), matches in zip(step, found, strict=True):
+            self._plan.add_copies(file, [*matches.leaves, *matches.chunks])
+            shifted = (it.length for it in matches.chunks if it.offset != it.source)
+            self.shifted_bytes += sum(max(0, length - CHUNKER_LOSS_BYTES) for length in shifted)
 
 
 def _parts(load: branch.BlockLoader, shard: _Shard) -> Iterator[_Shard | _Run]:
@@ -249,22 +222,6 @@ def _parts(load: branch.BlockLoader, shard: _Shard) -> Iterator[_Shard | _Run]:
             start, run = bucket.stop, {}
     if rest := range(start, shard.hashes.stop):
         yield _Run(rest, run)
-
-
-def _whole_leaves(window: _Window, lacking: set[CID]) -> list[StoredRange]:
-    """Name the leaves that the cluster has. Neighbours in the base share one copy."""
-    copies: list[StoredRange] = []
-    base = window.file.base and CID.decode(window.file.base)
-    for leaf in window.leaves:
-        if base and (source := window.in_base.get(leaf.multihash)) is not None:
-            last = copies[-1] if copies else None
-            if last and last.file == base and leaf.offset - last.offset == source - last.source == last.length:
-                copies[-1] = last._replace(length=last.length + leaf.length)
-            else:
-                copies.append(StoredRange(leaf.offset, leaf.length, base, source))
-        elif leaf.cid not in lacking:
-            copies.append(StoredRange(leaf.offset, leaf.length, leaf.cid, 0))
-    return copies
 
 
 def _own_chunks(file: Entry, ranges: FileRanges) -> list[Chunk]:

@@ -35,17 +35,15 @@ def test_wrong_type_error_names_the_argument(method: str, name: str, hint: str) 
         if param.default is param.empty and param.name != "self"
     }
     client = Client("/none.sock")
-    for wrong in (object(), io, *([] if "Sequence" in hint else [["x"]])):
+    for wrong in (object(), io, *([] if "Sequence" in hint or "Iterable" in hint else [["x"]])):
         with pytest.raises(errors.UsageError, match=f"{method}: {name}: expected .*, not {type(wrong).__name__}"):
             function(client, **needed | {name: wrong})
 
 
-def test_bytes_source_suggests_bytesio() -> None:
+def test_bytes_source_suggests_a_list() -> None:
     with pytest.raises(errors.UsageError) as caught:
         Client("/none.sock").store(b"x")  # type: ignore[arg-type]
-    assert str(caught.value) == (
-        "store: source: expected text, a path or an open binary file, not bytes; wrap the bytes in io.BytesIO"
-    )
+    assert str(caught.value) == "store: source: bytes alone is no source; put it into a list"
 
 
 def test_nan_and_lone_surrogates_are_usage_errors(node: FakeNode) -> None:
