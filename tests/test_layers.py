@@ -20,7 +20,7 @@ FOUNDATION = "errors version metrics patched < units green < base < config < for
 ENGINE = "disks < cluster < catalog < ledger < content < repair"
 """The content-addressed peer store. Since it stands below them, it knows no buckets, no users and no HTTP."""
 NAMES = "transfers metadata_copy disk_health < buckets < access < s3_formats pins < restore health"
-FEATURES = "shares conversion backup mirror"
+FEATURES = "shares conversion backup mirror du"
 """None imports another. `admin` reports on all of them."""
 PROGRAMS = "admin < client < node gateway < setup < cli daemon < __init__ __main__"
 

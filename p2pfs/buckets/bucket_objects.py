@@ -1,5 +1,6 @@
 """Finds, lists, writes and removes the objects of buckets on the node, by the rules of `transactions.py`."""
 
+import contextlib
 import json
 import random
 import time
@@ -13,7 +14,7 @@ from p2pfs.buckets import encryption, transactions
 from p2pfs.buckets.fair_commits import Turns
 from p2pfs.buckets.master_keys.master_keys import MasterKeys
 from p2pfs.buckets.master_keys.object_keys import content_of
-from p2pfs.buckets.names import is_utf8, version_name
+from p2pfs.buckets.names import is_bucket_name, is_utf8, version_name
 from p2pfs.buckets.rows import (
     BUCKET,
     OBJECT,
@@ -68,6 +69,13 @@ class Objects:
     def has_bucket(self, name: str) -> bool:
         """Return whether the bucket exists in the local ledger. Always true after a loss of metadata, since it may."""
         return bool(self._proposer.loss_reason) or self._row(bucket_row_key(name)) is not None
+
+    def has_object(self, name: str, key: str) -> bool:
+        """Return whether the local ledger has this object. Never raises, since pins do not depend on the ledger."""
+        with contextlib.suppress(errors.P2pfsError):
+            if key and is_bucket_name(name) and self._raft_node.cached_rows([bucket := bucket_row_key(name)])[bucket]:
+                return self._row(RowKey(OBJECT, name, key)) is not None
+        return False
 
     def encrypts(self, name: str) -> bool:
         """Return whether the local ledger has this bucket, with default encryption."""

@@ -17,6 +17,14 @@ def live(replicated_catalog: ReplicatedCatalog, name: str) -> Iterator[Pin]:
         after = page[-1]
 
 
+def in_folder(replicated_catalog: ReplicatedCatalog, folder: str) -> Iterator[list[Pin]]:
+    """Yield the live versions of the names that begin so, by name and then newest first. A name is on one page."""
+    run, catalog, start = replicated_catalog.run, replicated_catalog.catalog, folder
+    while names := [it for it in run(catalog.names_from, start, PAGE) if it.startswith(folder)]:
+        yield run(catalog.named_between, names[0], names[-1])
+        start = names[-1] + "\0"
+
+
 def check_pattern(pattern: str) -> str:
     """Return the pattern, or raise UsageError if it is longer than a name can be. This bounds the cost of matching."""
     if len(pattern) > MAX_NAME_BYTES:

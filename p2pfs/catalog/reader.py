@@ -81,6 +81,10 @@ class CatalogReader:
         """Return a page of the live pins with a name, newest first. `after` is as for `pins`."""
         return self._page("name = ? AND NOT removed", (name,), after, limit) if _is_text(name) else []
 
+    def named_between(self, first: str, last: str) -> list[Pin]:
+        """Return the live pins of the names in a range, by name and then newest first."""
+        return self._select("name BETWEEN ? AND ? AND NOT removed ORDER BY name, stamp DESC", first, last)
+
     def stamped(self, name: str, stamp: int) -> list[Pin]:
         """Return the live pins with this name and stamp."""
         return self._select("name = ? AND stamp = ? AND NOT removed", name, stamp)

@@ -58,11 +58,21 @@ EXAMPLES = {
     "df": """\
   p2pfs-cli df
 """,
+    "du": """\
+  p2pfs-cli du                                        each folder, name and bucket at the top
+  p2pfs-cli du nlp/
+  p2pfs-cli du s3://backups/2024/
+""",
+    "cp": """\
+  p2pfs-cli cp nlp/model.bin s3://releases/           becomes s3://releases/model.bin
+  p2pfs-cli cp site s3://www/v2/                      each file of site becomes an object in v2/
+""",
     "explain": """\
   p2pfs-cli explain photos
 """,
     "rm": """\
   p2pfs-cli rm photos                                 remove the name and all its versions
+  p2pfs-cli rm -r nlp/old/ s3://logs/2024/            remove whole folders
   p2pfs-cli rm --keep-last=3 photos                   remove all but the 3 newest versions
   p2pfs-cli rm --older-than=30d --dry-run photos      show what would be removed
 """,

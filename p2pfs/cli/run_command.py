@@ -43,6 +43,8 @@ COMMANDS = {
     "ls": "commands.ls:ls",
     "stat": "commands.pins:stat",
     "df": "commands.pins:df",
+    "du": "commands.du:du",
+    "cp": "commands.buckets:copy",
     "explain": "commands.pins:explain",
     "rm": "commands.pins:remove",
     "restore": "commands.pins:restore",

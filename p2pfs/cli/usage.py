@@ -5,8 +5,8 @@ p2pfs-cli: store files in a p2pfs cluster, and get them back verified.
 
 Usage: p2pfs-cli [options] VERB ...
 
-  Files        store  get  cat  ls  stat  diff  rm  restore  mount  share
-  Buckets      s3  apply  snapshot
+  Files        store  get  cat  ls  stat  du  diff  rm  restore  mount  share
+  Buckets      s3  apply  snapshot  cp
   Health       status  df  top  doctor  explain  test-alert
   Machines     peers  invite  disk  can-stop  drain  forget
   Backups      recovery-kit  mirror  export  import
@@ -44,8 +44,9 @@ Usage:
   p2pfs-cli [options] diff [--exclude=PATTERN]... [--exclude-from=FILE]... [--] OLD NEW
   p2pfs-cli [options] stat [--] REF...
   p2pfs-cli [options] df
+  p2pfs-cli [options] du [--fresh] [--] [PREFIX]
   p2pfs-cli [options] explain [--] REF
-  p2pfs-cli [options] rm [--keep-last=N] [--older-than=TIME] [--dry-run] [--] REF...
+  p2pfs-cli [options] rm [--recursive] [--keep-last=N] [--older-than=TIME] [--dry-run] [--] REF...
   p2pfs-cli [options] restore [--dry-run] [--] REF...
   p2pfs-cli [options] id [--chunker=C] [--hash=H] [--one-file-system]
                          [--exclude=PATTERN]... [--exclude-from=FILE]... [--] PATH...
@@ -84,6 +85,7 @@ Usage:
   p2pfs-cli [options] https ca
   p2pfs-cli [options] https on
   p2pfs-cli [options] snapshot [--] BUCKET
+  p2pfs-cli [options] cp [--] REF TARGET
   p2pfs-cli [options] apply [--dry-run] [--] FILE
   p2pfs-cli [options] s3 mb [--] BUCKET
   p2pfs-cli [options] s3 rb [--] BUCKET
@@ -143,6 +145,8 @@ Verbs for content:
             path such as ./photos; exits with 0 only if they are equal
   stat      show the size, kind, dates, number of blocks and pins of a REF
   df        show the cluster's free space, and how much removed files still occupy and until when
+  du        show what a name, a folder or s3://BUCKET takes: its SIZE, its SPACE on the disks with old
+            versions and redundancy, and how much of that its removal FREES
   explain   show where each block of a REF is and should be, and how to repair missing ones
   rm        remove a name with all its versions, one version by its CID or date, or an object; restore
             brings pins back until garbage collection deletes their blocks (after gc_grace, one day by default)
@@ -154,6 +158,7 @@ Verbs for content:
   share     print a link that opens one file or folder without a login, on every node; it shows new
             versions, unless REF names one. share ls lists links; share revoke ends them, by link or id
   snapshot  pin the current contents of a bucket as a directory named BUCKET@DATE; no data is copied
+  cp        make objects at the TARGET s3://BUCKET/KEY of a stored file, directory or folder; no data is sent
 
 Verbs for the cluster (work that they start continues on the node if you do not wait):
   peers     list the members of the cluster
@@ -320,7 +325,9 @@ Options of some verbs:
   --use-umask        create files as the umask allows, even if they were private or REF does not say
   --versions         list each version of a name with its date, including restorable removed ones;
                      for s3://BUCKET/KEY or a prefix, the versions and delete markers of objects
-  -r --recursive     also list everything inside directories, or with s3:// inside the buckets
+  -r --recursive     also list everything inside directories, or with s3:// inside the buckets;
+                     with rm, remove a whole folder of names or of a bucket
+  --fresh            wait for a new count, also if it takes over five seconds
   --removed          list removed names, most recent first, and until when each can be restored;
                      PATTERNs filter the list
   --sort=COLUMN      sort by name, size or date; by default the newest come first
@@ -365,7 +372,8 @@ REF, the name of something stored:
   photos@2026-12-24         the newest version at the end of that day; also @2026-12-24T18:30, and /path
   bafy...tkabd4             a version as ls prints it, or the start of its CID; /path may follow
   sha256:9f86d081...        the SHA-256 of a stored file; a line of sha256sum output also works
-  BUCKET/KEY                an S3 object, unless a pin has that name; s3://BUCKET/KEY is always an object
+  BUCKET/KEY                an S3 object; if a pin has that name too, write s3://BUCKET/KEY or p2pfs://NAME
+  nlp/                      for ls, get, du, cp and rm -r: the names that begin so, as a folder
   s3://BUCKET/PREFIX/       for get: the objects below it, as a directory
   ipfs://bafy...            a CID as an IPFS URL
   p2pfs:bafy...#k=...       a link to encrypted data; p2pfs:bafy.../docs/a.txt#k=... is a path inside it

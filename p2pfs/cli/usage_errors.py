@@ -9,14 +9,14 @@ from p2pfs.formats.crypt import without_key
 
 SYNONYMS = {
     "add": "store", "put": "store", "upload": "store", "push": "store", "backup": "store", "pin": "store",
-    "save": "store", "write": "store", "cp": "store or get", "copy": "store or get", "sync": "store or get --update",
+    "save": "store", "write": "store", "copy": "store or get", "sync": "store or get --update",
     "rsync": "store or get --update", "mv": "store --name=NEW, then rm OLD",
     "rename": "store --name=NEW, then rm OLD",
     "fetch": "get", "download": "get", "pull": "get", "read": "cat", "show": "cat", "open": "cat",
     "list": "ls", "dir": "ls", "pins": "ls", "find": "ls 'NAME*'", "search": "ls 'NAME*'", "tree": "ls",
     "versions": "ls --versions", "history": "ls --versions", "log": "ls --versions", "snapshots": "ls --versions",
     "remove": "rm", "delete": "rm", "del": "rm", "unpin": "rm", "undelete": "restore", "undo": "restore",
-    "info": "stat", "du": "stat", "space": "df", "usage": "df", "disks": "disk ls", "drives": "disk ls",
+    "info": "stat", "space": "df", "usage": "df", "disks": "disk ls", "drives": "disk ls",
     "health": "status", "nodes": "peers", "members": "peers", "hash": "id", "cid": "id",
     "verify": "scrub", "fsck": "scrub", "check": "audit", "repair": "audit", "prune": "gc", "monitor": "top",
     "dashboard": "web", "console": "web", "ui": "web", "man": "help", "version": "--version",

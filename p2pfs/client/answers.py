@@ -107,6 +107,17 @@ class FetchedObjects(NamedTuple):
     reused_bytes: int
 
 
+class InFolder(NamedTuple):
+    """A subfolder, the newest version of a pin, or an entry of a stored directory."""
+
+    name: str
+    cid: CID | None
+    type: str
+    """`folder`, which has only a name, `file`, `directory` or `symlink`."""
+    size: int | None
+    created: float | None
+
+
 class Updated(NamedTuple):
     """Counts of the files and symbolic links that an update handled, or would handle in a dry run."""
 

@@ -4,7 +4,8 @@ from p2pfs.client.api.admin import AdminApi
 from p2pfs.client.api.backup import RecoveryApi, RecoveryKitApi
 from p2pfs.client.api.diff import DiffApi
 from p2pfs.client.api.disks import DisksApi
-from p2pfs.client.api.list_and_remove import NamesApi
+from p2pfs.client.api.du import DuApi
+from p2pfs.client.api.folders import FoldersApi
 from p2pfs.client.api.master_keys import MasterKeysApi
 from p2pfs.client.api.mirrors import MirrorsApi
 from p2pfs.client.api.open import OpenApi
@@ -12,7 +13,8 @@ from p2pfs.client.api.shares import SharesApi
 
 
 class Client(
-    OpenApi, DiffApi, NamesApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi, MirrorsApi, RecoveryKitApi,
+    OpenApi, DiffApi, FoldersApi, DuApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi, MirrorsApi,
+    RecoveryKitApi,
 ):
     """A client of a p2pfs node, reached over its control socket or at HOST:PORT.
 

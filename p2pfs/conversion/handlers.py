@@ -36,6 +36,7 @@ from p2pfs.formats.stripes import stripe_map
 from p2pfs.formats.stripes.pieces import MIN_CONTENT_BYTES, MIN_LEAF_BYTES
 from p2pfs.formats.stripes.status_records import Backlog
 from p2pfs.formats.stripes.stripe import Stripe
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.health.capacity import usable_bytes
 from p2pfs.health.space import SpaceSurvey, replica_layout
 from p2pfs.health.survey import HealthSurvey, query_health
@@ -206,7 +207,7 @@ class Marking:
                 continue
             if resolved.path:
                 raise errors.UsageError(f"{ref!r} is inside a root; only a root can be converted")
-            is_name = resolved.pin is not None and resolved.pin.name == ref
+            is_name = resolved.pin is not None and resolved.pin.name == (ref := ref.removeprefix(PIN_SCHEME))
             pins = list(pin_versions.live(catalog, ref)) if is_name else catalog.run(
                 catalog.catalog.find_cid, resolved.cid
             )

@@ -7,6 +7,8 @@ from typing import NamedTuple
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID, MAX_CID_BYTES, base32_bits, base58_bytes
 
+PIN_SCHEME = "p2pfs://"
+"""Before a name, it rules out an object."""
 MIN_PREFIX_CHARS = 8
 """The first seven characters are the same in most CIDs."""
 MIN_DISTINCTIVE_CHARS = 13

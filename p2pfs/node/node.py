@@ -262,7 +262,7 @@ class Node:
             *([AddressFollower(cluster, lambda: self.config)] if follows_address(self.config) else []),
             self._server.close, local.store.stop_recount, self._connections.close,
             subjects.mirror_worker, subjects.conversion_worker, subjects.binding_watcher, subjects.capacity,
-            subjects.events, engine.audit, subjects.scrub, subjects.traffic,
+            subjects.events, subjects.census, engine.audit, subjects.scrub, subjects.traffic,
             DiskMonitor(local, cluster, lambda: self.config, self._fail, self._disks),
             MasterKeyWorker(subjects.master_keys, clock.confirmed_ms),
             subjects.parity_check, PackWorker(local, self._disks, engine.audit, cluster.name),

@@ -43,6 +43,7 @@ from p2pfs.conversion.map_renewal import MapRenewal
 from p2pfs.conversion.pending_records import PendingRecords
 from p2pfs.conversion.worker import ConversionWorker
 from p2pfs.disk_health.reports import DiskReports
+from p2pfs.du.census import Census
 from p2pfs.formats.stripes.status_records import Backlog
 from p2pfs.health.fault_logger import HealthMonitor
 from p2pfs.health.local_problems import LocalProblems
@@ -172,7 +173,9 @@ class Subjects:
             EditHandlers(
                 config, local, cluster, engine.fetcher, engine.replicator, stripes, uploads, reader, catalog, versions
             ),
-            RemoveHandlers(config, cluster, clock, objects, stripes, uploads, catalog, resolver, versions),
+            RemoveHandlers(
+                config, cluster, clock, engine.anti_entropy, objects, stripes, uploads, catalog, resolver, versions
+            ),
             Snapshots(
                 local, ledger, objects, engine.fetcher, engine.replicator, stripes, uploads, catalog, policies, versions
             ),
@@ -256,6 +259,13 @@ class Subjects:
         )
         self.mirror_worker = MirrorWorker(mirrors)
         self.handlers += [MirrorCommands(mirrors), Feed(clock, ledger, reader, catalog, streams)]
+
+        # du/
+        self.census = Census(
+            local, engine.raft_node, engine.fetcher.branch, engine.gc_roots,
+            lambda wanted: disk_reports.replicas(wanted=wanted) or min(wanted, cluster.size),
+        )
+        self.handlers += [self.census]
 
         # admin/
         self.reports = reports = StatusHandlers(

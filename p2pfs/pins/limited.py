@@ -48,10 +48,12 @@ class _NoBuckets:
     def buckets(self) -> list[Bucket]:
         return []
 
-    def has_bucket(self, name: str) -> bool:
+    def has_bucket(self, name: str, *_: object) -> bool:
         return False
+
+    has_object = has_bucket
 
     def bucket(self, name: str, *_: object) -> NoReturn:
         raise errors.NotFound("a limited certificate or token has no buckets; they take an S3 access key")
 
-    find = find_version = bucket
+    find = find_version = list_objects = bucket

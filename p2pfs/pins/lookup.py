@@ -21,6 +21,7 @@ from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins.batch_verbs import LOOKUP, Found, Paths
 from p2pfs.pins.find_version import find_version
+from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.transfers.streams import send_rows
 
 
@@ -43,8 +44,9 @@ class LookupHandlers:
     stripes: StripeStore
     reader: Reader
     catalog: ReplicatedCatalog
+    reach: Reach = EVERYWHERE
 
-    @handles(LOOKUP)
+    @handles(LOOKUP, admits_limited=True)
     def lookup(self, session: Session, request: Paths) -> None:
         """Send a row for each path."""
         found = dict(self._find(request.paths, is_synced=False))
@@ -92,7 +94,7 @@ class LookupHandlers:
     def _follow(self, finder: dag.PathFinder, start: _Start) -> Found:
         is_folder, root, pin, inside, is_name = start
         found = Found(is_folder, root, inside, is_name)
-        if root is None:
+        if root is None or (pin is None and not self.reach.readable([root])):
             return found
         self.stripes.loader.reads.note_read(root)
         if pin is None and not self._exists(root):
@@ -103,6 +105,7 @@ class LookupHandlers:
                 trail, tsize = finder.resolve(root, inside.encode("utf-8", "surrogateescape").split(b"/"))
             except errors.NotFound:
                 return found
+            self.reach.follow(root, trail[-1:])
             cid, size = trail[-1], tsize if trail[-1].is_leaf and tsize else None
         elif pin is not None and (pin.sha256 or cid.is_leaf):
             size = pin.size

@@ -1,14 +1,18 @@
 """Handles UNPIN, REMOVE and RESTORE, which remove names and versions and restore them while their blocks exist."""
 
 import contextlib
+import functools
+import itertools
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from operator import attrgetter
 
-from p2pfs import errors
+from p2pfs import errors, green
 from p2pfs.buckets.bucket_objects import Objects
-from p2pfs.buckets.names import SCHEME, split_version
+from p2pfs.buckets.names import SCHEME, split_name, split_version
+from p2pfs.buckets.rows import object_of
 from p2pfs.catalog import pin_versions
+from p2pfs.catalog.anti_entropy import AntiEntropy
 from p2pfs.catalog.pins import Pin, beyond_newest
 from p2pfs.catalog.protection import Protection
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
@@ -17,12 +21,13 @@ from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.config import Config
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.content.upload import Uploads
-from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID, begins_with_cid
 from p2pfs.formats.redundancy import Redundancy
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
-from p2pfs.pins.resolve_ref import Resolver
+from p2pfs.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.pins.verbs import ByRef, Removed, RemoveRequest, Repinned, Restored, Unpinned
 from p2pfs.pins.versions import Versions
 from p2pfs.protocol import wire
@@ -31,6 +36,8 @@ from p2pfs.transfers.records import ingest_progress
 from p2pfs.transfers.streams import send_rows
 
 GLOB_CHARS = frozenset("*?[")
+OBJECTS_AT_ONCE = 256
+"""They share the rounds of Raft."""
 MAX_RESPONSE_BYTES = wire.MAX_MESSAGE // 2
 """Size limit of an UNPIN response. Pins that do not fit into it are removed nevertheless."""
 
@@ -42,6 +49,7 @@ class RemoveHandlers:
     config: Callable[[], Config]
     cluster: Cluster
     clock: ClusterClock
+    anti_entropy: AntiEntropy
     objects: Objects
     stripes: StripeStore
     uploads: Uploads
@@ -66,11 +74,16 @@ class RemoveHandlers:
 
     def _remove(self, request: RemoveRequest, limit: Limit) -> Iterator[Removed]:
         """Perform the removal and yield a row for each removed pin, newest version of each name first."""
+        if request.recursive:
+            yield from self._remove_folder(request, limit)
+            return
         try:
             resolved = self.resolver.find(request.ref, is_exact=True)
-        except (errors.NotFound, errors.Unavailable):
+        except (errors.NotFound, errors.Unavailable) as error:
             matches = limit.writable(self._matching_names(request), str)
             if not matches:
+                if isinstance(error, errors.NotFound) and request.ref.endswith("/"):
+                    raise errors.NotFound(f"{request.ref!r} is no pin or object; a folder needs --recursive") from None
                 raise
             for name in matches:
                 yield from self._write_tombstones(request, pin_versions.live(self.catalog, name))
@@ -87,9 +100,9 @@ class RemoveHandlers:
             return
         if resolved.path:
             raise errors.UsageError(f"{request.ref!r} is inside a root; only a root can be removed")
-        if resolved.pin is not None and resolved.pin.name == request.ref:
-            limit.require_write(request.ref)
-            yield from self._write_tombstones(request, pin_versions.live(self.catalog, request.ref))
+        if name := self._name_of(request.ref, resolved):
+            limit.require_write(name)
+            yield from self._write_tombstones(request, pin_versions.live(self.catalog, name))
             return
         if request.keep_last:
             raise errors.UsageError(f"{request.ref!r} is one version; give a name to keep some of its versions")
@@ -101,6 +114,50 @@ class RemoveHandlers:
             raise errors.NotFound(f"{resolved.cid} is not pinned")
         yield from self._write_tombstones(request, limit.writable(pins, attrgetter("name")))
 
+    def _name_of(self, ref: str, resolved: ResolvedRef) -> str:
+        """Return the name that a REF spells, if any. `photos/` must not mean every pin of that content."""
+        ref, catalog = ref.removeprefix(PIN_SCHEME), self.catalog
+        if resolved.pin is not None:
+            return ref if resolved.pin.name == ref else ""
+        is_name = not begins_with_cid(ref) and catalog.run(catalog.catalog.find_name, ref.rstrip("/"))
+        return ref.rstrip("/") if is_name else ""
+
+    def _remove_folder(self, request: RemoveRequest, limit: Limit) -> Iterator[Removed]:
+        if request.ref.startswith(SCHEME):
+            yield from self._remove_objects(request)
+            return
+        if not (name := request.ref.removeprefix(PIN_SCHEME).removesuffix("/")):
+            raise errors.UsageError("name a folder; to remove all pins, give '*' without --recursive")
+        limit.require_write(name)
+        self.anti_entropy.catch_up()
+        catalog, is_found = self.catalog, False
+        own = [list(pin_versions.live(catalog, name))]
+        for pins in filter(None, itertools.chain(own, pin_versions.in_folder(catalog, f"{name}/"))):
+            is_found = True
+            yield from self._write_tombstones(request, pins)
+        if not is_found:
+            self.anti_entropy.require_witnesses(self.config().cluster.write_quorum)
+            raise errors.NotFound(f"no name is {name!r} or lies in that folder; a bucket's is {SCHEME}BUCKET/PREFIX/")
+
+    def _remove_objects(self, request: RemoveRequest) -> Iterator[Removed]:
+        def remove(key: str) -> None:
+            with contextlib.suppress(errors.NotFound):  # another client was quicker
+                self.objects.remove(bucket, key)
+
+        if request.keep_last or request.older_than_s:
+            raise errors.UsageError(f"{request.ref} has objects: their bucket's rules say which versions are kept")
+        bucket, prefix = split_name(request.ref)
+        if prefix and not prefix.endswith("/"):
+            raise errors.UsageError(f"the name of a folder ends with a slash: {request.ref}/")
+        is_found = False
+        for rows in itertools.batched(self.objects.list_objects(bucket, prefix), OBJECTS_AT_ONCE, strict=False):
+            is_found = True
+            if not request.dry_run:
+                green.run_all("remove", [functools.partial(remove, it.row_key.key) for it in rows])
+            yield from (Removed(CID.parse(it.cid), f"{SCHEME}{bucket}/{it.key}") for it in map(object_of, rows))
+        if not is_found:
+            raise errors.NotFound(f"there are no objects in {request.ref}")
+
     def _matching_names(self, request: RemoveRequest) -> list[str]:
         """Return the names that match a REF that was not found, if it is a pattern."""
         replicated_catalog = self.catalog
@@ -111,11 +168,12 @@ class RemoveHandlers:
         return list(pin_versions.matching_names(replicated_catalog, request.ref))
 
     def _write_tombstones(self, request: RemoveRequest, pins: Iterable[Pin]) -> Iterator[Removed]:
-        """Write tombstones for the pins that the request selects. `pins` must be ordered newest first."""
+        """Write tombstones for the pins that the request selects. Each name's must be ordered newest first."""
         replicated_catalog = self.catalog
         cutoff = self.clock.require_ms() / 1000 - request.older_than_s if request.older_than_s else 0
         selected = [
-            pin for pin in beyond_newest(pins, request.keep_last) if not request.older_than_s or pin.created < cutoff
+            pin for _, versions in itertools.groupby(pins, attrgetter("name"))
+            for pin in beyond_newest(versions, request.keep_last) if not request.older_than_s or pin.created < cutoff
         ]
         until = None
         if not request.dry_run:

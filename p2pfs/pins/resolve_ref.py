@@ -21,7 +21,7 @@ from p2pfs.content.stripes.components import StripeStore
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import CID, begins_with_cid
 from p2pfs.formats.redundancy import Coding
-from p2pfs.formats.version_refs import ShortCid
+from p2pfs.formats.version_refs import PIN_SCHEME, ShortCid
 from p2pfs.ledger.rows import Row, RowKey
 from p2pfs.net.handler_session import Handler, Session
 from p2pfs.pins.find_version import find_version
@@ -117,6 +117,8 @@ class Resolver:
     def find(self, ref: str, is_exact: bool = False) -> ResolvedRef:
         """Like `resolve`, but falls back to the object `BUCKET/KEY`. For `s3://BUCKET/KEY` the object comes first.
 
+        `p2pfs://NAME` is never an object. Without a scheme, a name that is both raises UsageError.
+
         Syncs with the other members before reporting that a name does not exist, or reading it as a short CID or a
         date. Raises Unavailable if the absent ones may know the name. `is_exact` is as for `find_version`.
         """
@@ -130,17 +132,24 @@ class Resolver:
             if row is None and id is not None:
                 raise errors.NotFound(f"{ref!r}: there is no such version; p2pfs-cli ls --versions lists them")
             return _from_object(ref, row)
+        may_be_object, ref = not ref.startswith(PIN_SCHEME), ref.removeprefix(PIN_SCHEME)
         try:
-            return self._resolve(ref)
+            resolved = self._resolve(ref)
         except errors.NotFound:
             if begins_with_cid(ref):
                 raise
-        object_row = self._try_object(ref)
-        if object_row is not None:
+        else:
+            if may_be_object and not begins_with_cid(ref) and self.objects.has_object(*split_name(ref)):
+                raise errors.UsageError(
+                    f"{ref!r} is both a pin and an object; write {shlex.quote(PIN_SCHEME + ref)} for the pin, or "
+                    f"{shlex.quote(SCHEME + ref)} for the object"
+                )
+            return resolved
+        if may_be_object and (object_row := self._try_object(ref)) is not None:
             return _from_object(ref, object_row)
         self.anti_entropy.catch_up()
         try:
-            return self._find_after_sync(ref, is_exact)
+            return self._find_after_sync(ref, is_exact, may_be_object)
         except errors.NotFound:  # even a path that is not there may be in a version that only absent members know
             self.anti_entropy.require_witnesses(self.config().cluster.write_quorum)
             raise
@@ -148,14 +157,14 @@ class Resolver:
     def _resolve(self, ref: str) -> ResolvedRef:
         return resolve(ref, self.catalog, self.fetcher, self._grace_s, self.reach)
 
-    def _find_after_sync(self, ref: str, is_exact: bool) -> ResolvedRef:
+    def _find_after_sync(self, ref: str, is_exact: bool, may_be_object: bool) -> ResolvedRef:
         try:
             return self._resolve(ref)
         except errors.NotFound:
             if version := self.version(ref, is_exact):
                 return version
             was_pin = trash.restorable_until(self.catalog, ref, self._grace_s) is not None
-            if not was_pin and self.objects.has_bucket(split_name(ref)[0]):
+            if may_be_object and not was_pin and self.objects.has_bucket(split_name(ref)[0]):
                 return _from_object(ref, None)
             raise
 

@@ -20,6 +20,7 @@ from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.branch import BlockLoader
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.directory import DirEntry
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.local.gitignore import decode_path
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
@@ -134,8 +135,8 @@ class StatHandlers:
     @handles(verbs.NOTES, admits_limited=True)
     def notes(self, session: Session, request: ByRef) -> Notes:
         """Return the notes of an object, or of the pins that a REF may mean, or none if one of them lacks them."""
-        resolved = self.resolver.find(ref := request.ref)
-        found = self._notes_of(ref, resolved)
+        resolved = self.resolver.find(request.ref)
+        found = self._notes_of(request.ref.removeprefix(PIN_SCHEME), resolved)
         notes = [] if None in found or len(found) > MAX_NOTES else sorted(map(str, found))
         return Notes(resolved.cid, [decode_path(it) for it in resolved.path], notes)
 

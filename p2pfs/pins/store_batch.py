@@ -37,10 +37,12 @@ class BatchStoreHandlers:
     policies: Policies
     versions: Versions
 
-    @handles(PUTPINS)
+    @handles(PUTPINS, admits_limited=True)
     def put_pins(self, session: Session, request: bytes) -> None:
         """Pin each content under its name. After an error, some may exist."""
         given, files = _parse(request)
+        for file in files:
+            session.limit.require_write(file.name)
         options = StoreOptions(
             next(iter(files)).name, given.replicas, given.parity, keep=given.keep, expires_s=given.expires_s
         )

@@ -421,6 +421,8 @@ class RemoveRequest(NamedTuple):
     dry_run: bool = False
     patterns: bool = False
     """Treat `ref` as a glob pattern if no pin has exactly that name."""
+    recursive: bool = False
+    """Remove `ref` with all names, or all objects, in the folder that it is."""
 
 
 class Removed(NamedTuple):

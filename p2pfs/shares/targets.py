@@ -28,6 +28,7 @@ from p2pfs.content.stripes.components import StripeStore
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import CID, RAW, begins_with_cid
 from p2pfs.formats.source_notes import SourceNotes, covers
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import RowKey, prefix_end
 from p2pfs.net.client_connection import Connection
@@ -70,10 +71,11 @@ class Targets:
 
     def target_of(self, ref: str) -> Target:
         """Return the target that a REF means now. Raises NotFound, and UsageError if it cannot be shared."""
+        spelled, ref = ref, ref.removeprefix(PIN_SCHEME)
         if not ref.removeprefix(SCHEME).strip("/"):
             raise errors.UsageError("name a file, a folder or a bucket; one link cannot open everything")
         try:
-            resolved = self.resolver.find(ref)
+            resolved = self.resolver.find(spelled)
         except (errors.NotFound, errors.Unavailable):
             if folder := self._folder_target(ref):
                 return folder

@@ -1,4 +1,4 @@
-"""Implements the bucket commands: `s3 mb`, `s3 rb`, `s3 quota`, `s3 parity`, `apply` and `snapshot`."""
+"""Implements the bucket commands: `s3 mb`, `s3 rb`, `s3 quota`, `s3 parity`, `apply`, `snapshot` and `cp`."""
 
 from p2pfs import units
 from p2pfs.admin.verbs import Applied
@@ -75,4 +75,11 @@ def snapshot(call: Invocation) -> int:
     call.output.remark(f"{plural(pin.objects, 'object')}, {exact_bytes(pin.size)}")
     if pin.encrypted:
         call.output.finding(f"warning: the snapshot holds the ciphertext of {plural(pin.encrypted, 'SSE-C object')}")
+    return 0
+
+
+def copy(call: Invocation) -> int:
+    """Make objects of a pin's files, and print them."""
+    copied = call.client.copy(call.ref, call.options["TARGET"])
+    call.output.rows((jsonable(it), f"{it.cid}  {it.name}") for it in copied)
     return 0

@@ -38,6 +38,8 @@ def get(call: Invocation) -> int:
     target = chosen_target(call)
     if call.options["--like"] and (is_stdout(target) or _is_bucket_folder(call)):
         raise errors.UsageError("--like is for a single file that is saved under a name")
+    if call.ref.endswith("/") and not is_share_link(call.ref) and call.client.is_folder(call.ref):
+        return _get_names(call, target)
     if call.options["--update"]:
         return update(call, target)
     if bad_option := next((option for option in ("--delete", "--dry-run") if call.options[option]), None):
@@ -114,6 +116,16 @@ def _get_shared(call: Invocation, target: str | None) -> int:
     for summary in summaries:
         _report_transfer(call, path, summary)
     return 0 if report_skipped(call, path, left_out) else SKIPPED_EXIT
+
+
+def _get_names(call: Invocation, target: str | None) -> int:
+    """Download or update a folder of names."""
+    options = call.options
+    if is_stdout(target) or any(options[it] for it in ("--delete", "--dry-run", "--force", "--like")):
+        raise errors.UsageError(f"{call.ref} is a folder of names, for which get takes only --update and --use-umask")
+    result = call.client.get_folder(call.ref, target, update=options["--update"], use_umask=options["--use-umask"])
+    _report_update(call, result)
+    return 0 if report_skipped(call, result.path, result.left_out) else SKIPPED_EXIT
 
 
 def _is_bucket_folder(call: Invocation) -> bool:

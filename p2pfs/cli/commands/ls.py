@@ -14,14 +14,14 @@ from p2pfs.base.terminal import printable
 from p2pfs.buckets.names import SCHEME, is_bucket_name, is_folder_name, split_name
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size, utc_date
 lazy from p2pfs.buckets.verbs import ObjectVersion
-lazy from p2pfs.client.answers import Listed, PinRow
+lazy from p2pfs.client.answers import InFolder, Listed, PinRow
 lazy from p2pfs.pins.verbs import Entry
 
-type Listable = PinRow | Entry | Listed
+type Listable = PinRow | Entry | Listed | InFolder
 
 SAMPLE_ROWS = 100
 """Number of rows used to size the name column. With more rows, the column takes all available width."""
-KINDS = {"file": "file", "directory": "dir", "symlink": "link", None: "-"}
+KINDS = {"file": "file", "directory": "dir", "symlink": "link", "folder": "dir", None: "-"}
 POLICY_WIDTH = 11
 ELLIPSIS = "\u2026"
 SORT_KEYS: dict[str, Callable[[Any], Any]] = {
@@ -64,7 +64,7 @@ def ls(call: Invocation) -> int:
 
 
 def _rows(call: Invocation, ref: str | None, is_interactive: bool) -> Iterator[Listable]:
-    """Yield the rows for a REF. A REF that is not found may be a glob pattern."""
+    """Yield the rows for a REF. A REF that is not found may be a folder of names, or a glob pattern."""
     is_recursive = call.options["--recursive"]
     if ref == SCHEME:
         for bucket in [f"{SCHEME}{it.name}" for it in call.client.buckets()]:
@@ -75,6 +75,9 @@ def _rows(call: Invocation, ref: str | None, is_interactive: bool) -> Iterator[L
             yield from call.client.ls(ref, recursive=is_recursive)
             return
         except (errors.NotFound, errors.Unavailable):
+            if call.client.is_folder(ref):
+                yield from call.client.folder(ref, recursive=is_recursive)
+                return
             if {*"*?["}.isdisjoint(ref):
                 raise
     by_name = is_interactive or is_recursive
@@ -104,7 +107,7 @@ def _ordered[RowT](call: Invocation, rows: Iterator[RowT]) -> Iterator[RowT]:
 
 def row_ref(row: Listable) -> str:
     """Return the REF of a row: its link if it has one, otherwise its CID."""
-    return str(getattr(row, "link", None) or row.cid)
+    return str(getattr(row, "link", None) or row.cid or "-")
 
 
 # --- terminal output ---------------------------------------------------------------------------------
@@ -124,7 +127,8 @@ def table(rows: Iterator[Listable], columns: int) -> Iterator[str]:
         when = f"{date(_row_date(row)):<16}  " if has_dates else ""
         when += f"{_policy(row):<{POLICY_WIDTH}}  " if has_parity else ""
         kind, cid = KINDS.get(getattr(row, "type", None), "-"), str(row.cid)
-        yield f"{fit_width(_title(row), width)}  {size(row.size):>8}  {when}{kind:<4}  {cid[:4]}{ELLIPSIS}{cid[-6:]}"
+        short = f"{cid[:4]}{ELLIPSIS}{cid[-6:]}" if row.cid else "-"
+        yield f"{fit_width(_title(row), width)}  {size(row.size):>8}  {when}{kind:<4}  {short}"
 
 
 def _policy(row: Listable) -> str:

@@ -2,6 +2,7 @@
 
 import shlex
 from collections.abc import Iterable, Iterator
+lazy import glob
 
 from p2pfs import errors
 from p2pfs.cli.commands.disk import disk_space
@@ -9,6 +10,7 @@ from p2pfs.cli.commands.ls import date
 from p2pfs.cli.invocation import Invocation, exact_bytes, jsonable, number, plural, size
 from p2pfs.cli.output import one_line
 from p2pfs.formats.crypt import is_link, without_key
+from p2pfs.formats.version_refs import PIN_SCHEME
 lazy from p2pfs.admin.status_verbs import BlockCopy, Explanation, Placement, StripePlacement
 lazy from p2pfs.client.api.list_and_remove import is_pattern
 lazy from p2pfs.client.parity_text import coding_text, parity_text, stripes_text
@@ -119,17 +121,20 @@ def remove(call: Invocation) -> int:
     """Remove pins, and print which were removed and until when they can be restored."""
     dry_run, keep_last = call.options["--dry-run"], call.count("--keep-last") or 0
     older_than_s = call.age("--older-than") or 0.0
-    is_all_versions = not (keep_last or older_than_s)
+    is_all_versions, is_recursive = not (keep_last or older_than_s), call.options["--recursive"]
 
     def remove_ref(ref: str) -> None:
         removed = call.client.remove(
-            ref, keep_last=keep_last, older_than_s=older_than_s, dry_run=dry_run, patterns=True
+            ref, keep_last=keep_last, older_than_s=older_than_s, dry_run=dry_run, patterns=True, recursive=is_recursive
         )
         call.output.rows(
             ({name: value for name, value in jsonable(row).items() if value is not None}, f"{row.cid}  {row.name}")
             for row in removed
         )
-        call.output.remark(_removal_summary(removed, dry_run, ref if is_all_versions and is_pattern(ref) else None))
+        pattern = ref if is_pattern(ref) else None
+        if is_recursive:
+            pattern = glob.escape(ref.removeprefix(PIN_SCHEME).removesuffix("/")) + "/*"
+        call.output.remark(_removal_summary(removed, dry_run, pattern if is_all_versions else None))
 
     return call.for_each(call.refs, remove_ref, without_key)
 

@@ -160,22 +160,24 @@ class NamesApi(ClientBase):
         return self._rows(EXPLAIN, ByRef(self._node_ref(ref)))
 
     def remove(
-        self, ref: Ref, *, keep_last: int = 0, older_than_s: float = 0, dry_run: bool = False, patterns: bool = False
+        self, ref: Ref, *, keep_last: int = 0, older_than_s: float = 0, dry_run: bool = False, patterns: bool = False,
+        recursive: bool = False,
     ) -> list[Removed]:
         """Remove all versions of a name (returned newest first), all pins of a CID, or an object.
 
         The `keep_last` newest versions are kept, and so are those stored less than `older_than_s` ago. With `patterns`,
-        a REF that matches no name is tried as a glob, such as `logs/*`. Raises NotFound.
+        a REF that matches no name is tried as a glob, such as `logs/*`. With `recursive`, it is a folder: a name with
+        all names below it, or `s3://BUCKET/PREFIX/`. Raises NotFound.
         """
         node_ref = self._node_ref(ref)
-        if not (keep_last or older_than_s or dry_run):
+        if not (keep_last or older_than_s or dry_run or recursive):
             try:
                 return self._call(UNPIN, ByRef(node_ref)).removed
             except (errors.NotFound, errors.Unavailable):
                 if not (patterns and is_pattern(node_ref)):
                     raise
-        request = RemoveRequest(node_ref, int(keep_last), float(older_than_s), bool(dry_run), bool(patterns))
-        return list(self._rows(REMOVE, request))
+        flags = map(bool, (dry_run, patterns, recursive))
+        return list(self._rows(REMOVE, RemoveRequest(node_ref, int(keep_last), float(older_than_s), *flags)))
 
     def snapshot(self, bucket: str) -> Snapshot:
         """Pin a bucket's current contents as a directory named `BUCKET@DATE`. No data is copied.

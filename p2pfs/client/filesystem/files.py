@@ -7,9 +7,9 @@ from typing import IO, Any
 
 from fsspec.spec import AbstractBufferedFile
 
+from p2pfs.client.api.pin_tree import Item
 from p2pfs.client.client import Client
 from p2pfs.client.filesystem import reads
-from p2pfs.client.filesystem.names import Item
 from p2pfs.client.filesystem.read_ahead import ReadAhead
 from p2pfs.client.upload.writer import VersionWriter
 

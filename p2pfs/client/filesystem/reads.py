@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.base.batched import batched_by_weight
+from p2pfs.client.api.pin_tree import Item, Source, os_error
 from p2pfs.client.client import Client
 from p2pfs.client.download.dir_blocks import fetch_batch
-from p2pfs.client.filesystem.names import Item, Source, os_error
 from p2pfs.client.map_ahead import map_ahead
 from p2pfs.formats import delta, zstd_frames
 from p2pfs.formats.delta import FileRanges, Range

@@ -14,11 +14,11 @@ from fsspec.core import get_compression
 from fsspec.utils import isfilelike
 
 from p2pfs import errors
+from p2pfs.client.api.pin_tree import Item, Names, os_error
 from p2pfs.client.client import Client
 from p2pfs.client.filesystem import reads, writes
 from p2pfs.client.filesystem.files import Compressing, DeferredWriter, Reader
 from p2pfs.client.filesystem.gather import Gatherer
-from p2pfs.client.filesystem.names import Item, Names, os_error
 from p2pfs.client.filesystem.reads import Wanted
 from p2pfs.client.filesystem.tree import Plan, Tree
 from p2pfs.client.upload.writer import VersionWriter

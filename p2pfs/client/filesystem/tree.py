@@ -6,8 +6,8 @@ from typing import Any
 
 from fsspec import AbstractFileSystem
 
+from p2pfs.client.api.pin_tree import Item, Names, RememberedNames, os_error
 from p2pfs.client.client import Client
-from p2pfs.client.filesystem.names import Item, Names, RememberedNames, os_error
 
 
 class Tree(AbstractFileSystem):  # type: ignore[misc]

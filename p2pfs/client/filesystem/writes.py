@@ -12,14 +12,15 @@ from typing import IO, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.base.batched import batched_by_weight
+from p2pfs.client.api.pin_tree import Item, Names, Source, os_error
 from p2pfs.client.client import Client
-from p2pfs.client.filesystem.names import Item, Names, Source, os_error
 from p2pfs.client.filesystem.reads import THREADS
 from p2pfs.client.map_ahead import map_ahead
 from p2pfs.client.rpc.request_stream import open_request
 from p2pfs.client.upload import notes
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.formats.source_notes import parents
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.local.file_selection import FileSelection, is_private
 from p2pfs.pins.batch_verbs import PUTPINS, SmallPin, SmallPinOptions
 from p2pfs.pins.verbs import STORE, UNPIN, ByRef, StoreOptions
@@ -134,7 +135,7 @@ def remove(client: Client, items: Iterable[Item]) -> None:
 
     def unpin(name: str) -> None:
         with contextlib.suppress(errors.NotFound):  # another worker was first
-            client._call(UNPIN, ByRef(name))
+            client._call(UNPIN, ByRef(PIN_SCHEME + name))
 
     _run(partial(unpin, it) for it in names)
 

@@ -22,7 +22,7 @@ class Route(enum.Enum):
 
 
 ROUTES = dict.fromkeys((
-    "BLOCK", "CHUNKS", "DUMP", "ENCRYPTS", "EXPLAIN", "EXPORT", "FOLDER", "KEYS list", "LIST", "LISTOBJECTS",
+    "BLOCK", "CHUNKS", "DU", "DUMP", "ENCRYPTS", "EXPLAIN", "EXPORT", "FOLDER", "KEYS list", "LIST", "LISTOBJECTS",
     "LOOKUP", "MIRRORS list", "MISSING", "NOTES", "OBJECTKEY", "PAGE", "PEERS", "PINS", "PREVIOUS", "PROVE", "PUTPINS",
     "RANGES", "READ", "READS", "RESOLVE", "ROOM cluster", "SHARES list", "STAT", "STATOBJECT", "STATUS", "TOKEN",
     "VERSIONS",

@@ -27,6 +27,8 @@ def is_link(ref: object) -> bool:
     """
     if not isinstance(ref, str):
         return False
+    if ref.startswith(f"{SCHEME}//") and "#" not in ref:  # the name of a pin
+        return False
     return ref.lstrip(AROUND).startswith(SCHEME) or _KEY.match(ref.rpartition("#")[2]) is not None
 
 

@@ -329,14 +329,17 @@ def _shard_entries(load: BlockLoader, shard: CID, shape: hamt.HamtParams, seen: 
             stack.pop()
 
 
-def walk(load: BlockLoader, root: CID, root_bytes: int = 0) -> Iterator[WalkedBlock]:
+def walk(
+    load: BlockLoader, root: CID, root_bytes: int = 0, known: set[Multihash | CID] | None = None
+) -> Iterator[WalkedBlock]:
     """Yield every block of a DAG once per multihash, root first, depth first in link order.
 
     Leaves are not loaded; `root_bytes` is the size reported for a raw root. Identity CIDs are skipped, but their links
     are followed. A block that is linked with several codecs may be yielded for each, since each finds other links.
+    Walks that share a set of `known` branches skip what an earlier one has entered.
     """
     leaves: set[Multihash] = set()
-    branches: set[Multihash | CID] = set()
+    branches = set() if known is None else known
     # (CID, size claimed by the parent, directory depth, depth within the file)
     stack: list[tuple[CID, int, int, int]] = [(root, root_bytes, 0, 0)]
     while stack:

@@ -11,6 +11,7 @@ from p2pfs.admin.status_verbs import Explanation, Placement
 from p2pfs.client.answers import PinRow
 from p2pfs.client.parity_text import coding_text
 from p2pfs.client.upload.receipts import Stored
+from p2pfs.du.verbs import DU, DuRequest, DuResponse
 from p2pfs.formats.crypt import is_link
 from p2pfs.formats.ipld.import_profile import CHUNKERS
 from p2pfs.formats.ipld.multihash import HASHES
@@ -85,6 +86,13 @@ def path_ref(call: ApiCall) -> str:
 def placement(call: ApiCall) -> PlacementSummary:
     """Summarize the REF in the query, where a browser leaves `..` in an object's key alone."""
     return summarize(call.ctx.node, path_ref(call._replace(path_arg=call.query["ref"])))
+
+
+def disk_usage(call: ApiCall) -> DuResponse:
+    """Return the latest count. It names objects, which an anonymous caller may not be allowed to list."""
+    if call.ctx.principal.is_anonymous:
+        raise errors.Forbidden("the space of folders is shown only after a login")
+    return call.ctx.node.transport.call(DU, DuRequest(**call.query))
 
 
 def get(call: ApiCall) -> Response:
@@ -228,6 +236,18 @@ _ROUTES = (
     ),
     Route(
         "GET",
+        "du",
+        READ,
+        disk_usage,
+        "what a folder and its entries take, and what removing them would free",
+        DuResponse,
+        (
+            Parameter("prefix", str, "a name, a folder or `s3://BUCKET[/KEY]`; default: everything"),
+            Parameter("recount", bool, "begin a new count even if a slow one has just ended"),
+        ),
+    ),
+    Route(
+        "GET",
         "files/{ref}",
         READ,
         get,
@@ -283,5 +303,5 @@ _ROUTES = (
         201,
     ),
 )
-_OF_NAMES = ("pins", "versions/{name}", "stat/{ref}", "ls/{ref}", "files/{ref}", "restore/{ref}", "import")
+_OF_NAMES = ("pins", "versions/{name}", "stat/{ref}", "ls/{ref}", "files/{ref}", "restore/{ref}", "import", "du")
 ROUTES = tuple(it._replace(admits_limited=it.path in _OF_NAMES) for it in _ROUTES)

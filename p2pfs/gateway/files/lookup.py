@@ -9,6 +9,7 @@ from p2pfs.buckets.rows import BucketInfo
 from p2pfs.catalog.pins import MAX_NAME_BYTES
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common import block_loader
 from p2pfs.gateway.common.caller_node import CallerNode
@@ -94,7 +95,7 @@ def ask_others(node: CallerNode, path: str) -> bool:
     """Return whether a path that seems unused is in a pin after all. Raises Unavailable if absent members may know."""
     if not node.principal.is_limited and not path.startswith((SCHEME, BY_CID)):
         with contextlib.suppress(errors.NotFound, errors.UsageError, errors.Refused):
-            return bool(node.resolve(path[:-1] if is_folder(path) else name_in(path)))
+            return bool(node.resolve(PIN_SCHEME + (path[:-1] if is_folder(path) else name_in(path))))
     return False
 
 

@@ -9,6 +9,7 @@ from werkzeug.wrappers import Response
 from p2pfs import errors
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import CBOR, CID, DAG_CBOR, DAG_JSON, DOCUMENT_CODECS, JSON
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.gateway.common import block_loader, file_names, file_response, html_template, tar_response
 from p2pfs.gateway.common.file_names import escaped
 from p2pfs.gateway.common.file_response import add_sandbox
@@ -78,7 +79,10 @@ def _find_pin(ctx: RequestContext) -> ContentPath:
     segments = ctx.segments[1:]
     is_folder = len(segments) > 1 and not segments[-1]
     segments = segments[:-1] if is_folder else segments
-    resolved = ctx.node.resolve("/".join(segments))
+    try:
+        resolved = ctx.node.resolve(name := "/".join(segments))
+    except errors.UsageError:  # an object has this name too
+        resolved = ctx.node.resolve(PIN_SCHEME + name)
     count = len(segments) - (len(resolved.trail) - 1)  # pin names may contain slashes
     base = "/".join(("/pins", *map(escaped, segments[:count])))
     return ContentPath(

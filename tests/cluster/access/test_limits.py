@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
+import fsspec
 import pytest
 
 from devtools.harness.all_verbs import VERBS, send_raw
@@ -418,12 +419,12 @@ def test_tokens_and_links_reach_no_further_and_end_no_later(site: Site) -> None:
 
 ADMITTED_VERBS = (
     "HELLO PEERS TOKEN SHARES STORE IMPORT PREVIOUS MISSING CHUNKS RANGES READ READS BLOCK PROVE EXPORT RESOLVE STAT "
-    "LIST NOTES PINS PAGE VERSIONS FOLDER UNPIN REMOVE RESTORE"
+    "LIST NOTES PINS PAGE VERSIONS FOLDER UNPIN REMOVE RESTORE LOOKUP PUTPINS DU"
 )
 ADMITTED_FROM_GATEWAYS = "SEND BROWSE REPIN UNPINS"
 ADMITTED_ROUTES = (
     "pins versions/{name} stat/{ref} ls/{ref} files/{ref} restore/{ref} import folder file content archive history "
-    "delete recover move shares shares/{id}"
+    "delete recover move shares shares/{id} du"
 )
 
 
@@ -569,3 +570,41 @@ def test_reads_below_a_root_go_on_at_a_node_that_has_never_seen_them(site: Site,
             finally:
                 nodes[1].start()
     wait_until(lambda: len(nodes[0].sees_alive()) == 2, 60, "the node is back")
+
+
+# --- folders and p2pfs:// ----------------------------------------------------------------------------
+
+def test_her_file_system_ends_at_her_limit(site: Site) -> None:
+    def connect(number: int) -> Any:
+        address, folder = site.nodes[number].address, str(site.nodes.folder / "alice")
+        return fsspec.filesystem("p2pfs", address=address, tls_dir=folder, skip_instance_cache=True)
+
+    hers, files = connect(0), {"nlp/fs/a": b"1", "nlp/fs/b": b"2"}
+    hers.pipe(files)
+    hers.copy("datasets/set/d0/e0/0", "nlp/fs/c")
+    assert hers.cat("nlp/fs", recursive=True) == files | {"nlp/fs/c": b"set 0"}
+    assert connect(1).cat(["datasets/set/d1/e1/1"]) == {"datasets/set/d1/e1/1": b"set 1"}
+    assert hers.ls("") == ["datasets", "nlp"]
+    for path in ("vision", "vision/file", "vision/tree/sub", "nlp2", "team/a/hidden", *map(str, site.foreign.values())):
+        assert not hers.exists(path) and not hers.exists(f"{path}/sub"), path
+    with pytest.raises(errors.Forbidden):
+        hers.pipe({"nlp/fs/d": b"3", "vision/d": b"4"})
+    assert not site.admin.exists("nlp/fs/d") and not site.admin.exists("vision/d")
+    with site.alice.open("nlp/fs/e", "wb", keep=1) as file:
+        file.write(BIG)
+    assert len(site.alice.remove("nlp/fs/", recursive=True)) == 4
+
+
+def test_du_tells_her_nothing_of_what_others_share(site: Site) -> None:
+    site.alice.store(io.BytesIO(SECRET), name="nlp/du/guess")
+    assert site.alice.du("nlp/du/").entries == [("nlp/du/guess", len(SECRET), 2 * len(SECRET), None)]
+    assert site.admin.du("nlp/du/").total.frees == 0
+    assert json.loads(site.http("/api/v1/du?prefix=nlp/du/").body)["usage"]["total"]["frees"] is None
+    for prefix in ("", "vision/", "nlp2", "team/", "s3://vision-bucket", "/"):
+        with pytest.raises(errors.Forbidden):
+            site.alice.du(prefix)
+        assert site.http(f"/api/v1/du?prefix={prefix}").status == 403
+    for folder in ("vision/", "datasets/", "team", "s3://vision-bucket/"):
+        with pytest.raises((errors.Forbidden, errors.NotFound)):
+            site.alice.remove(folder, recursive=True)
+    assert all(map(site.admin.exists, ("vision/file", "datasets/set", "team", "s3://vision-bucket/key")))

@@ -87,3 +87,19 @@ def test_a_limited_token_fills_its_empty_project(site: Site, driver: Browser, tm
     page.wait_text(".versions", "current")
     assert "Where it is stored" not in page.text("dialog")
     assert driver.get_log("browser") == []  # a refused request or event stream would be there
+
+
+def test_a_folder_shows_its_space(site: Site, driver: Browser) -> None:
+    page = Page(site.node, driver)
+    with Client(site.node.control) as client:
+        for name, fill in (("vision/runs/a", b"1"), ("vision/runs/a", b"2"), ("vision/<b>", b"3")):
+            client.store([fill * 2048], name=name)
+        driver.get(f"{site.origin}/login?token={client.token(role='read', expires_s=600).token}")
+    driver.get_log("browser")
+    driver.get(f"{site.origin}/files?path=vision/")
+    page.press("Show the space that this takes")
+    page.wait_text("dialog", "6.0 KiB, with older versions")
+    assert "<b>" in page.text("dialog table")
+    page.press("runs/", "dialog")
+    page.wait_text("h1", "runs")
+    assert driver.get_log("browser") == []

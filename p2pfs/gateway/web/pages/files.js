@@ -1,12 +1,13 @@
 // The Files page: one folder of pins or objects. Its address holds the folder, search, order, page and previewed file.
 
-import { api, apiUrl, hasPins, may, useLoad, withQuery } from "./api.js";
+import { api, apiUrl, hasPins, isLoggedIn, may, useLoad, withQuery } from "./api.js";
 import { ChooseBucket } from "./bucket_choice.js";
 import { Button, Empty, Field, Form, IconButton, Loaded, SearchBox, toast } from "./components.js";
 import { Dialog, openDialog } from "./dialogs.js";
 import { deleteRows, restoreRows } from "./file_actions.js";
 import { isMovable, moveRows } from "./file_move.js";
 import { FileTable } from "./file_table.js";
+import { showSpace } from "./folder_space.js";
 import { Icon } from "./icons.js";
 import { html, useEffect, useState } from "./lib.js";
 import { useFileChanges } from "./live.js";
@@ -110,6 +111,9 @@ function Selection({ view, folder, rows, clear }) {
 function Toolbar({ view, folder, link }) {
   const { path } = view;
   const bucket = bucketOf(path);
+  // Space is counted for names, and not for paths inside a stored directory.
+  const hasSpace = isLoggedIn() && hasPins && (path || may("see cluster")) && folder?.rows.length > 0 && !folder.pin
+    && !path.startsWith("ipfs://");
   const onSearch = (search) => navigate(link({ search, after: null }), { replace: Boolean(view.search) });
   const tab = (removed, text) => html`<a href=${link({ removed, after: null, order: null })}
     aria-current=${removed === view.removed ? "true" : null}>${text}</a>`;
@@ -119,9 +123,10 @@ function Toolbar({ view, folder, link }) {
     ${path && view.removed && !view.search && may("restore") && folder?.rows.length > 0 && !folder.pin && html`<div class="tools">
       <${Button} icon="restore" onClick=${() => restoreRows([{ path, kind: "prefix" }])}>Restore all<//>
     </div>`}
-    ${path && !view.removed && html`<div class="tools">
-      <${IconButton} icon="download" label="Download this folder" href=${apiUrl("archive", { path })} download="" />
-      ${may("share") && html`<${IconButton} icon="share" label="Share this folder" onClick=${() => shareRow({ path })} />`}
+    ${(path || hasSpace) && !view.removed && html`<div class="tools">
+      ${hasSpace && html`<${IconButton} icon="gauge" label="Show the space that this takes" onClick=${() => showSpace(path)} />`}
+      ${path && html`<${IconButton} icon="download" label="Download this folder" href=${apiUrl("archive", { path })} download="" />`}
+      ${path && may("share") && html`<${IconButton} icon="share" label="Share this folder" onClick=${() => shareRow({ path })} />`}
       ${bucket && may("see buckets") && html`
         <${IconButton} icon="settings" label="Bucket settings" href="/buckets/${bucket}" />`}
     </div>`}

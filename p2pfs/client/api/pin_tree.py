@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.base.batched import batched_by_weight
-from p2pfs.client.client import Client
+from p2pfs.client.api.client_base import ClientBase
 from p2pfs.formats.crypt import is_link
 from p2pfs.formats.ipld.cid import CID, begins_with_cid
 from p2pfs.local.tree_walk import MAX_TREE_DEPTH
@@ -73,7 +73,7 @@ def os_error(code: int, path: str, reason: str | None = None) -> OSError:
 class Names:
     """Looks paths up and lists them. It keeps nothing, so nothing can be stale."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: ClientBase) -> None:
         self._client = client
 
     def lookup(self, paths: Iterable[str], is_certain: bool = True) -> dict[str, Found]:
@@ -146,7 +146,7 @@ class Names:
 class RememberedNames(Names):
     """For one operation on many paths, which then reads the versions that it has listed."""
 
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: ClientBase) -> None:
         super().__init__(client)
         self._known: dict[str, Item | None] = {}
 

@@ -1,0 +1,134 @@
+"""Client methods that take names with slashes as folders, and that copy pins into buckets."""
+
+import itertools
+import os
+from collections.abc import Iterator
+from functools import partial
+
+from p2pfs import errors
+from p2pfs.buckets.names import SCHEME, check_text, is_folder_name
+from p2pfs.client.answers import InFolder, Updated
+from p2pfs.client.api.buckets import BucketsApi
+from p2pfs.client.api.get import GetApi
+from p2pfs.client.argument_checks import checks_arguments
+from p2pfs.client.part_files import local_errors, local_path
+from p2pfs.formats.version_refs import PIN_SCHEME
+from p2pfs.pins.verbs import Linked
+lazy from p2pfs.client.api import pin_tree
+lazy from p2pfs.client.map_ahead import map_ahead
+lazy from p2pfs.client.upload import send
+lazy from p2pfs.formats.source_notes import parents
+lazy from p2pfs.local.file_selection import SkippedEntry
+lazy from p2pfs.pins.batch_verbs import Found
+
+THREADS = 8
+COPIES_AT_ONCE = 500
+
+
+@checks_arguments
+class FoldersApi(BucketsApi, GetApi):
+    """`nlp/` is the folder of all names that begin so. It leaves out those with a part that is empty, `.` or `..`."""
+
+    def folder(self, name: str, *, recursive: bool = False) -> Iterator[InFolder]:
+        """Yield what a folder has, sorted, with names relative to it. Raises NotFound.
+
+        `recursive` adds all below, also inside stored directories.
+        """
+        top, names = self._folder(name), pin_tree.Names(self)
+        for it in names.below(top, None if recursive else 1):
+            kind, size = it.type if it.source else "folder", it.size if it.source else None
+            yield InFolder(it.path.removeprefix(f"{top.path}/"), it.source and it.source.cid, kind, size, it.created)
+
+    def is_folder(self, name: str) -> bool:
+        """Return whether the node knows names below this one, which is itself no pin and no path inside one."""
+        try:
+            return self._folder(name).source is None
+        except (errors.NotFound, errors.Unavailable, errors.UsageError, errors.Unsupported, errors.UnknownVerb):
+            return False
+
+    def _item(self, name: str) -> pin_tree.Item:
+        path = name.removeprefix(PIN_SCHEME).removesuffix("/")
+        if not path or (item := pin_tree.Names(self).items([path])[path]) is None:
+            raise errors.NotFound(f"no pin is called {path[:200]!r}, or lies in that folder")
+        return item
+
+    def _folder(self, name: str) -> pin_tree.Item:
+        if not (item := self._item(name)).is_folder:
+            raise errors.NotFound(f"no name begins with {item.path[:200] + '/'!r}")
+        return item
+
+    def get_folder(
+        self, name: str, path: str | os.PathLike[str] | None = None, *, update: bool = False, use_umask: bool = False
+    ) -> Updated:
+        """Download the newest version of each pin in a folder into the directory `path`, by default named like it.
+
+        The directory must be new or empty unless `update` is set, which fetches only differences and deletes nothing.
+        Each pin appears whole. `left_out` lists symbolic links, and names below another pin. Raises as `get` does.
+        """
+        top = self._folder(name)
+        target = top.path.rpartition("/")[2] if path is None else local_path(path)
+        pins = {it.path: it for it in pin_tree.Names(self).below(top, only_names=True) if it.is_pin}
+
+        def get(item: pin_tree.Item) -> Updated:
+            inside = item.path.removeprefix(f"{top.path}/")
+            local = os.path.join(target, inside)
+            if item.type == "symlink" or any(it in pins for it in parents(item.path)):
+                return _left_out(local, f"{item.path!r} is left out: it is a symbolic link, or lies below another pin")
+            links = (os.path.join(target, it) for it in (inside, *parents(inside)) if it)
+            if any(map(os.path.islink, links)) or (item.type == "file" and os.path.isdir(local)):
+                return _left_out(local, f"{item.path!r} is left out: a symbolic link or a directory is in its way")
+            with local_errors(target=local):
+                os.makedirs(os.path.dirname(local), exist_ok=True)
+            return self.get(PIN_SCHEME + item.path, local, update=True, use_umask=use_umask)
+
+        with local_errors(target=target):
+            if not os.path.isdir(target):
+                os.mkdir(target)
+            elif not update and os.listdir(target):
+                raise errors.Refused(f"{target} is not empty; --update synchronizes it, or give another name")
+        done = list(map_ahead((partial(get, it) for it in pins.values()), THREADS))
+        counts = {it: sum(getattr(one, it) for one in done) for it in _COUNTS}
+        return Updated(target, **counts, changes=None, left_out=[it for one in done for it in one.left_out])
+
+    def copy(self, name: str, target: str) -> list[Linked]:
+        """Make a pinned file the object `s3://BUCKET/KEY`, or each file of a directory or folder one below that.
+
+        No content is sent, and the objects share the pin's blocks. `name` may have a date, a path or be a CID. If
+        `target` ends with a slash, a file keeps its name. Objects appear one by one, and replace those that exist.
+        Raises NotFound, and Refused if there is a symbolic link, or if the bucket encrypts its objects.
+        """
+        if not check_text(target).startswith(SCHEME):
+            raise errors.UsageError(f"the target must be {SCHEME}BUCKET/KEY; for local files, use store and get")
+        if self._encrypts(target, None):
+            raise errors.Refused("the bucket encrypts its objects, so they cannot share blocks; use get and store")
+        top, names, folder = self._item(name), pin_tree.Names(self), target.removesuffix("/") + "/"
+        if top.type == "file":
+            files = {folder + top.path.rpartition("/")[2] if is_folder_name(target) else target: top}
+        else:
+            files = {folder + it.path.removeprefix(f"{top.path}/"): it for it in names.below(top)}
+        if link := next((it for it in (top, *files.values()) if it.type == "symlink"), None):
+            raise errors.Refused(f"{link.path!r} is a symbolic link, which a bucket cannot hold; nothing was copied")
+
+        def copy(key: str, item: pin_tree.Item, is_private: bool) -> Linked:
+            assert item.source is not None
+            full_name = send.link_object(self._calls, item.source.cid, key, is_private, self._deadline())
+            return Linked(item.source.cid, full_name, item.size)
+
+        copied: list[Linked] = []
+        for keys in itertools.batched((it for it in files if files[it].type == "file"), COPIES_AT_ONCE, strict=False):
+            found = names.lookup(files[it].path for it in keys)
+            jobs = (partial(copy, it, files[it], _is_private(files[it], found[files[it].path])) for it in keys)
+            copied += map_ahead(jobs, THREADS)
+        return copied
+
+
+_COUNTS = "new", "changed", "same", "deleted", "kept", "fetched_bytes", "reused_bytes"
+
+
+def _left_out(path: str, reason: str) -> Updated:
+    return Updated(path, 0, 0, 0, 0, 0, left_out=[SkippedEntry(path, reason, "unread")])
+
+
+def _is_private(listed: pin_tree.Item, found: Found) -> bool:
+    """If the name has got another version since it was listed, nothing says that the listed one was not."""
+    return found.is_private or listed.source is None or found.root != listed.source.root

@@ -1,0 +1,166 @@
+"""Names with slashes as folders, `du`, a name that is both a pin and an object, and `cp`."""
+
+import io
+import json
+import random
+import stat
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from devtools.harness.cluster import Cluster, Node, free_port
+from p2pfs import Client, errors
+from tests.cluster.http.http_client import http_request
+
+MIB = 2**20
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
+    nodes = Cluster(tmp_path_factory.mktemp("folders"), 2, cluster__replicas="2", cluster__write_quorum="2")
+    nodes[0].options |= {"gateway.listen": f"127.0.0.1:{free_port()}", "gateway.anonymous": "read"}
+    with nodes:
+        yield nodes[0]
+
+
+@pytest.fixture
+def client(node: Node) -> Iterator[Client]:
+    with Client(node.control) as client:
+        yield client
+
+
+def store(client: Client, files: dict[str, bytes]) -> None:
+    for name, data in files.items():
+        client.store(io.BytesIO(data), name=name)
+
+
+def write_tree(root: Path, files: dict[str, bytes]) -> Path:
+    for name, data in files.items():
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).write_bytes(data)
+    return root
+
+
+def read_tree(root: Path) -> dict[str, bytes]:
+    return {str(it.relative_to(root)): it.read_bytes() for it in root.rglob("*") if it.is_file()}
+
+
+def read(client: Client, ref: str) -> bytes:
+    return b"".join(client.read(ref))
+
+
+def test_ls_and_get_take_a_folder_of_names(node: Node, client: Client, tmp_path: Path) -> None:
+    store(client, {"nlp/a": b"old", "nlp/runs/1": b"one", "nlp2/x": b"x", "nlp/../escape": b"no"})
+    store(client, {"nlp/a": b"new"})
+    client.store(write_tree(tmp_path / "tree", {"sub/f": b"f"}), name="nlp/tree")
+    for ref in ("nlp/", "nlp", "p2pfs://nlp/"):
+        rows = [(it["name"], it["type"], it["size"]) for it in node.json("ls", ref)]
+        assert rows == [("a", "file", 3), ("runs", "folder", None), ("tree", "directory", rows[2][2])]
+    assert {it["name"] for it in node.json("ls", "-r", "nlp/")} >= {"runs/1", "tree/sub/f"}
+    assert node.cli("ls", "nlp/none/", check=False).returncode == errors.NotFound.exit_code
+
+    node.cli("get", "nlp/", str(copy := tmp_path / "in"))
+    assert read_tree(copy) == {"a": b"new", "runs/1": b"one", "tree/sub/f": b"f"} and not (tmp_path / "escape").exists()
+    assert node.cli("get", "nlp/", str(copy), check=False).returncode == errors.Refused.exit_code
+    store(client, {"nlp/a": b"newer"})
+    assert client.get_folder("nlp", copy, update=True)[1:4] == (0, 1, 2) and (copy / "a").read_bytes() == b"newer"
+
+
+def test_get_of_a_folder_writes_through_no_link(client: Client, tmp_path: Path) -> None:
+    (outside := tmp_path / "outside").mkdir()
+    (tree := tmp_path / "tree").mkdir()
+    (tree / "link").symlink_to(outside)
+    client.store(tree, name="trap/dir")
+    store(client, {"trap/dir/link/x": b"x"})
+    assert len(client.get_folder("trap/", tmp_path / "copy").left_out) == 1
+    client.remove("trap/dir")
+    assert len(client.get_folder("trap/", tmp_path / "copy", update=True).left_out) == 1
+    assert not list(outside.iterdir())
+
+
+def test_rm_takes_a_folder_only_if_it_is_told_to(node: Node, client: Client) -> None:
+    client.create_bucket("logs")
+    kept = {"old2": b"same", "old.x/a": b"1", "s3://logs/2024.txt": b"2", "s3://logs/2025/a": b"3"}
+    store(client, kept | {"old": b"same", "old/a": b"a", "old/b/c": b"c", "s3://logs/2024/a": b"4"})
+    store(client, {"old/a": b"a2", "s3://logs/2024/b/c": b"5"})
+    for ref in ("old/b/", "s3://logs/2024/", "s3://logs/"):
+        assert "--recursive" in node.cli("rm", ref, check=False).stderr
+    for ref in ("", "/", "p2pfs://", "s3://logs/2024", "s3://", "s3://logs/none/"):
+        assert node.cli("rm", "-r", ref, check=False).returncode in (2, 3), ref
+    assert len(node.json("rm", "-r", "--dry-run", "old/", "s3://logs/2024/")) == 6
+    assert [it["name"] for it in node.json("rm", "-r", "--keep-last=1", "old/")] == ["old/a"]
+    assert read(client, "old/a") == b"a2"
+    removed = {it["name"] for it in node.json("rm", "-r", "old/", "s3://logs/2024/")}
+    assert removed == {"old", "old/a", "old/b/c", "s3://logs/2024/a", "s3://logs/2024/b/c"}
+    assert not any(map(client.exists, removed)) and all(map(client.exists, kept))
+    node.cli("restore", "old/*")
+    assert read(client, "old/a") == b"a2"
+
+
+def test_a_name_with_a_slash_removes_no_other_name_of_its_content(client: Client, tmp_path: Path) -> None:
+    for name in ("mine", "yours", "third"):
+        client.store(write_tree(tmp_path, {"f": b"equal"}), name=name)
+    assert [it.name for ref in ("mine/", "p2pfs://third") for it in client.remove(ref)] == ["mine", "third"]
+    assert client.exists("yours")
+
+
+def test_a_name_that_is_a_pin_and_an_object_is_refused_with_both_spellings(node: Node, client: Client) -> None:
+    client.create_bucket("both")
+    store(client, {"both/key": b"pin", "s3://both/key": b"object", "s3://both/only": b"object", "both/pin": b"pin"})
+    for verb in ("cat", "stat", "rm", "share"):
+        done = node.cli(verb, "both/key", check=False)
+        assert done.returncode == 2 and "p2pfs://both/key" in done.stderr and "s3://both/key" in done.stderr, verb
+    assert [read(client, it) for it in ("p2pfs://both/key", "both/pin")] == [b"pin"] * 2
+    assert [read(client, it) for it in ("s3://both/key", "both/only")] == [b"object"] * 2
+    assert http_request(f"http://{node.options['gateway.listen']}/pins/both/key").body == b"pin"
+    store(client, {"both/key": b"pin 2"})
+    assert len(client.remove("p2pfs://both/key")) == 2
+    with pytest.raises(errors.NotFound):
+        client.remove("p2pfs://both/key")
+    assert read(client, "both/key") == b"object"
+
+
+def test_cp_makes_objects_without_sending_or_storing_their_bytes(node: Node, client: Client, tmp_path: Path) -> None:
+    files = {"big": random.randbytes(3 * MIB), "sub/secret": b"secret"}
+    write_tree(tree := tmp_path / "tree", files).chmod(0o755)
+    (tree / "sub/secret").chmod(0o600)
+    client.store(tree, name="site/v1")
+    client.create_bucket("www")
+    used = client.room().used
+    assert [it["name"] for it in node.json("cp", "site/v1/big", "s3://www/")] == ["s3://www/big"]
+    assert [it["name"] for it in node.json("cp", "site/v1/big", "s3://www/other")] == ["s3://www/other"]
+    assert {it["name"] for it in node.json("cp", "site/", "s3://www/all")} == {f"s3://www/all/v1/{it}" for it in files}
+    assert client.room().used == used > 0
+    client.get_objects("s3://www/all/v1/", back := tmp_path / "back")
+    assert read_tree(back) == files
+    assert [bool((back / it).stat().st_mode & stat.S_IROTH) for it in files] == [True, False]
+    (tree / "link").symlink_to("big")
+    client.store(tree, name="site/v2")
+    for source, target, code in (("site/v2", "s3://www/v2/", 9), ("site/v1", "local", 2), ("none", "s3://www/", 3)):
+        assert node.cli("cp", source, target, check=False).returncode == code
+    assert not list(client.objects("s3://www/v2/"))
+
+
+def test_du_counts_versions_redundancy_and_what_others_share(node: Node, client: Client) -> None:
+    def du(*args: str) -> list[tuple[str, int, int, int]]:
+        rows = node.json("du", *args)
+        return [(it["name"], *(round(it[key] / MIB) for key in ("size", "space", "frees"))) for it in rows]
+
+    a, b, c, d = (random.randbytes(MIB) for _ in range(4))
+    client.create_bucket("shared")
+    store(client, {"du/x/model": a + b, "du/y": c})
+    store(client, {"du/x/model": a + c, "s3://shared/sub/key": a + d})
+    assert du("du/") == du("du") == [("du/x/", 2, 6, 2), ("du/y", 1, 2, 0), ("du/", 3, 6, 4)]
+    assert du("du/y") == [("du/y", 1, 2, 0)]
+    assert du("s3://shared") == [("s3://shared/sub/", 2, 4, 2), ("s3://shared/", 2, 4, 2)]
+    assert {("du/", 3, 6, 4), ("s3://shared/", 2, 4, 2)} < set(du())
+    client.remove("s3://shared/sub/key")
+    assert du("du/")[-1] == ("du/", 3, 6, 6)
+    assert node.cli("du", "du/none/", check=False).returncode == errors.NotFound.exit_code
+
+    url = f"http://{node.options['gateway.listen']}/api/v1/du?prefix=du/"
+    token = client.token(role="read", expires_s=600)
+    assert http_request(url).status in (401, 403)  # it would name the objects of private buckets
+    answer = json.loads(http_request(url, Authorization=f"Bearer {token.token}").body)
+    assert answer["is_current"] and answer["usage"]["total"]["size"] == 3 * MIB
