@@ -270,6 +270,8 @@ def observe(template: Template, case: Case, gateway: Node) -> None:
 
         def is_settled() -> bool:
             status.update(node.status())
+            if case.row.endswith("blocks"):
+                accept_failing_disks(node, status["reasons"])
             if status["verdict"] != "healthy":
                 return not must_recover and status["audit"]["is_current"]
             if failures:
@@ -287,6 +289,12 @@ def observe(template: Template, case: Case, gateway: Node) -> None:
         assert template.content.read_all(gateway, with_s3=True) == []
         for disk in template.disks:
             wait_until(functools.partial(has_intact_copy, gateway, disk), WAIT_S, "an intact copy of the metadata")
+
+
+def accept_failing_disks(node: Node, reasons: list[str]) -> None:
+    """Damage to one pack can hit so many blocks that the disk counts as failing. Do what `status` then advises."""
+    for path in re.findall(rf"the disk (\S+) of {node.name} \([^)]*\) is failing: \d+ of its blocks", str(reasons)):
+        node.cli("disk", "accept", path)
 
 
 def has_intact_copy(node: Node, disk: Path) -> bool:
