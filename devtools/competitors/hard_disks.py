@@ -35,6 +35,7 @@ AGED_SHARE = 0.72
 AGING_ROUNDS = 3
 """Each deletes or overwrites a third of the objects."""
 IDLE_S, CALM_S = 1.5, 25.0
+"""Background work may begin only when clients have rested for a while. A node probes its disks even then."""
 
 
 class Load(NamedTuple):
@@ -141,7 +142,7 @@ class Machine:
 
     def _finish_background_work(self) -> None:
         self._set_speed(0, 1e12)
-        wait_until(lambda: self._is_idle(CALM_S), 600, "the disks are idle")
+        wait_until(lambda: self._moved_bytes(CALM_S) < MIB, 600, "the disks are idle")
 
     def measure(self, loads: Sequence[Load]) -> Iterator[list[float]]:
         """Yield the MB/s of each load in the COLUMNS. All are written before the first is read, with cold caches."""
@@ -155,7 +156,7 @@ class Machine:
 
     def _charged_s(self, clients: int, request: Callable[[str], None], keys: list[str], is_cold: bool = False) -> float:
         self._set_speed(0, 1e12)
-        wait_until(self._is_idle, 300, "the disks are idle")
+        wait_until(lambda: not self._moved_bytes(IDLE_S), 300, "the disks are idle")
         if is_cold:
             Path("/proc/sys/vm/drop_caches").write_text("3")
         self._set_speed(SEEK_S * SLOWDOWN, BYTES_PER_S / SLOWDOWN)
@@ -168,11 +169,12 @@ class Machine:
         for disk in self._disks:
             disk.set_speed(seek_s, bytes_per_s)
 
-    def _is_idle(self, seconds: float = IDLE_S) -> bool:
+    def _moved_bytes(self, seconds: float) -> int:
         os.sync()
         counts = [it.counts() for it in self._disks]
         time.sleep(seconds)
-        return counts == [it.counts() for it in self._disks]
+        moved = [it.counts().since(old) for it, old in zip(self._disks, counts, strict=True)]
+        return sum(it.read_bytes + it.written_bytes for it in moved)
 
     @staticmethod
     def _each(clients: int, request: Callable[..., object], items: Sequence[object]) -> None:
