@@ -66,13 +66,18 @@ def http(page: Pages, a: Machine, *_: Machine) -> None:
 
 def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     """SECURITY: grant a client access, use it and revoke it."""
-    grant, remote_command = page("p2pfs-cli grant").splitlines()
+    grant, remote_command = page("p2pfs-cli grant --write='*'").splitlines()
     granted = b.alice(grant).split()[-1]
     b.alice(remote_command)
-    b.alice(write_command(".config/p2pfs/client.ini", page("[client]\n")) + "; cp -a alice .config/p2pfs/work")
+    b.alice(write_command(".config/p2pfs/client.ini", page("[client]\n")) + "; cp -a laptop .config/p2pfs/work")
     b.alice(page("p2pfs-cli --cluster=work ls"))
     a.root(page("p2pfs-cli forget --revoke ID", ID=granted))
     b.alice(f"! {remote_command}")
+    b.alice(page("p2pfs-cli grant --write=nlp/"))
+    alice, bob = (f"p2pfs-cli --node={a.ip}:4801 --tls-dir={it}" for it in ("alice", "bob"))
+    b.alice(f"echo weights | {alice} store --keep=7 --name=nlp/model - && {alice} ls nlp/ && ! {bob} cat nlp/model")
+    a.alice(page("p2pfs-cli du") + " | grep nlp/")
+    a.alice(page("p2pfs-cli rm -r"))
     b.alice("rm -r .config; mkdir authority; cd authority\n" + page("umask 077"))
 
 
@@ -80,6 +85,7 @@ def folders_and_links(page: Pages, a: Machine) -> None:
     """S3 and USING: move folders to and from the bucket `photos`, and share them."""
     for prefix in ("s3 mb drafts", "s3 rb", "ls --versions s3://", "store DIR --name=s3://"):
         a.alice(page(f"p2pfs-cli {prefix}", DIR="photos"))
+    a.alice(page("p2pfs-cli cp photos", BUCKET="photos"))
     a.alice("cd $(mktemp -d); " + page("p2pfs-cli get s3://photos/2024/"))
     a.alice("p2pfs-cli store --name=backup/a a.jpg")
     names = {"CID/path": a.alice("p2pfs-cli store photos").split()[0] + "/a.txt", "BUCKET/KEY": "photos/2024/a.jpg"}

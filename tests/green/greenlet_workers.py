@@ -70,7 +70,8 @@ def test_status_lists_every_worker_with_its_progress(node: Node) -> None:
     listed = rows(node)
     assert listed["gossip"] == {"name": "gossip", "state": "running", "progress": "", "errors": 0, "last_error": ""}
     assert {"audit", "repair", "stripe-audit", "stripe-repair"} <= listed.keys(), "parts are listed too"
-    assert {name for name, row in listed.items() if row["state"] != "running"} <= {"gateway", "s3", "share", "website"}
+    resting = {name for name, row in listed.items() if row["state"] != "running"}
+    assert resting <= {"gateway", "s3", "share", "website", "du"}
     assert listed["website"]["state"] == "off"
     node.subjects.scrub.run_now()
     assert node.subjects.scrub.describe().progress == "0 of 4096 shards"

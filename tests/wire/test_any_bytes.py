@@ -133,7 +133,7 @@ def test_unread_records_are_not_parsed_as_requests() -> None:
 @pytest.mark.parametrize(("kind", "allowed"), [
     ("guest", "JOIN"), ("read", READING), ("store", STORING), ("admin", ALL), ("mirror", "FOLLOW PULL"),
     ("local", f"{ALL} FETCH SEND READPLAIN VERIFYTOKEN ROWS CHANGE UPLOAD WRITEOBJECTS READOBJECTS SENDLEAVES "
-              "READLEAVES KEYSECRET ABOUT BROWSE REPIN UNPINS KIT LOGOUT"),
+              "READLEAVES KEYSECRET ABOUT BROWSE REPIN UNPINS KIT LOGOUT LIMIT"),
     ("member", f"{ALL} {BETWEEN_MEMBERS}"),
 ])
 def test_authorization_of_every_verb_and_role(kind: str, allowed: str) -> None:
