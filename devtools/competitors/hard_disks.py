@@ -147,8 +147,10 @@ class Machine:
     def measure(self, loads: Sequence[Load]) -> Iterator[list[float]]:
         """Yield the MB/s of each load in the COLUMNS. All are written before the first is read, with cold caches."""
         keys = {it: [f"{it.size}/{number:04}" for number in range(it.objects)] for it in loads}
-        puts_s = [self._charged_s(it.clients, functools.partial(self.put, size=it.size), keys[it]) for it in loads]
-        self._finish_background_work()
+        puts_s = []
+        for load in loads:
+            puts_s.append(self._charged_s(load.clients, functools.partial(self.put, size=load.size), keys[load]))
+            self._finish_background_work()
         for load, put_s in zip(loads, puts_s, strict=True):
             orders = keys[load], random.Random(2).sample(keys[load], load.objects)
             gets_s = [self._charged_s(load.clients, self.get, it, is_cold=True) for it in orders]
