@@ -73,10 +73,12 @@ class P2pfsFileSystem(Tree):
         if mode not in ("wb", "xb", "ab"):
             raise ValueError(f"mode {mode!r}: a file is read, written or appended to")
         writer = self._writer({path}, mode == "xb", kwargs)
+        old = self._item(path) if mode == "ab" else None
+        is_hidden = old is not None and not self._public([old])
         file = (VersionWriter if autocommit else DeferredWriter)(
-            path, partial(writer.store, path, like=kwargs.get("like"))
+            path, partial(writer.store, path, is_hidden=is_hidden, like=kwargs.get("like"))
         )
-        if mode == "ab" and (old := self._item(path)) is not None:
+        if old is not None:
             with Reader(self, old, {"cache_type": "none"}) as start:
                 shutil.copyfileobj(start, file, self.blocksize)
         return file
@@ -228,8 +230,11 @@ class P2pfsFileSystem(Tree):
     ) -> None:
         """Give files further names. No content is sent."""
         (plan := Plan(self.client)).copy(path1, path2, recursive, maxdepth)
+        self._copy(plan, on_error == "ignore" or (recursive and not on_error), kwargs)
+
+    def _copy(self, plan: Plan, skips_absent: bool, given: Any) -> None:
         pairs = {self._strip_protocol(target): self._strip_protocol(source) for source, target in plan.pairs}
-        items, skips_absent = plan.names.items(pairs.values()), on_error == "ignore" or (recursive and not on_error)
+        items = plan.names.items(pairs.values())
         files = {
             target: (path, Wanted.of(path, item).source) for target, path in pairs.items()
             if (item.type != "directory" if (item := items[path]) else not skips_absent)
@@ -237,11 +242,31 @@ class P2pfsFileSystem(Tree):
         if same := [target for target, (path, _) in files.items() if target == path]:  # `mv` would then remove it
             raise shutil.SameFileError(f"{same[0]!r} cannot be copied or moved to itself")
         public = self._public(items[path] for path, _ in files.values())
-        self._writer(files, False, kwargs).copy({name: (it, path not in public) for name, (path, it) in files.items()})
+        self._writer(files, False, given).copy({name: (it, path not in public) for name, (path, it) in files.items()})
 
     def cp_file(self, path1: str, path2: str, **kwargs: Any) -> None:
         """Give a file a further name."""
         self.copy([path1], [path2], **kwargs)
+
+    def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any) -> None:
+        """Copy files and remove their old names. fsspec would expand `path1` anew, and so remove other files."""
+        (plan := Plan(self.client)).mv(path1, path2, recursive, maxdepth)
+        pairs = [(self._strip_protocol(source), self._strip_protocol(target)) for source, target in plan.pairs]
+        plan.names.items(source for source, _ in pairs)
+        sources = {path: plan.names.item(path) for path, _ in pairs}
+        are_lists = isinstance(path1, list) and isinstance(path2, list)  # these are not expanded
+        for path in sources if are_lists else [] if recursive else plan.expand_path(path1):
+            if plan.isdir(path):
+                raise os_error(errno.EISDIR, path)
+        targets: dict[str, str] = {}
+        for path, target in pairs:
+            if targets.setdefault(target, path) != path and not (plan.isdir(path) and plan.isdir(targets[target])):
+                raise os_error(errno.EEXIST, target, f"both {targets[target]!r} and {path!r} would be moved there")
+        names = writes.names_of(
+            it for it in sources.values() if it.type != "directory" or maxdepth is None  # or a part may stay behind
+        )
+        self._copy(plan, False, kwargs)
+        writes.remove(self.client, names - targets.keys())
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Remove names with all their versions. `Client.restore` brings them back."""
@@ -266,7 +291,7 @@ class P2pfsFileSystem(Tree):
                 doomed += tree.names.below(item, maxdepth, only_names=True)
         if maxdepth is not None and (whole := [it for it in doomed if it.source and it.type == "directory"]):
             raise os_error(errno.EACCES, whole[0].path, "a stored directory is removed as a whole, without maxdepth")
-        writes.remove(self.client, doomed)
+        writes.remove(self.client, writes.names_of(doomed))
 
 
 class _DeferredWrite:

@@ -90,6 +90,9 @@ class Plan(Tree):
 
     get_file = put_file = cp_file = _add
 
+    def rm(self, *args: Any, **kwargs: Any) -> None:
+        """Do nothing, so that `mv` leaves only its pairs."""
+
     def expand_path(self, path: Any, recursive: bool = False, *args: Any, **kwargs: Any) -> list[str]:
         """As in fsspec, which would ask about each path of a list on its own."""
         if recursive and isinstance(path, list):

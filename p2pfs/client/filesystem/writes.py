@@ -70,8 +70,10 @@ class Writer:
             if found.type != "file" and (found.cid or found.is_folder):
                 raise os_error(errno.EISDIR, path)
 
-    def store(self, name: str, source: str | IO[bytes], **more: Any) -> Stored:
-        """Store one file whose path was checked."""
+    def store(self, name: str, source: str | IO[bytes], is_hidden: bool = False, **more: Any) -> Stored:
+        """Store one file whose path was checked. A stream that `is_hidden` counts as a private file."""
+        if is_hidden:
+            vars(source)["is_private"] = True
         return self._client.store(source, name=name, encrypt=False, preserve=False, **self._options._asdict(), **more)
 
     def write(self, files: Mapping[str, bytes | str]) -> Iterator[str]:
@@ -125,14 +127,18 @@ class Writer:
             out.end()
 
 
-def remove(client: Client, items: Iterable[Item]) -> None:
-    """Remove the names among the items, with all their versions. Other content must go with the pin above it."""
+def names_of(items: Iterable[Item]) -> set[str]:
+    """Return the names whose removal removes the items. Other content must go with the pin above it."""
     by_path = {it.path: it for it in items}
     names = {path for path, it in by_path.items() if it.is_pin}
     for path, item in by_path.items():
         if item.source is not None and not item.is_pin and names.isdisjoint(parents(path)):
             raise os_error(errno.EACCES, path, _READ_ONLY)
+    return names
 
+
+def remove(client: Client, names: Iterable[str]) -> None:
+    """Remove names with all their versions."""
     def unpin(name: str) -> None:
         with contextlib.suppress(errors.NotFound):  # another worker was first
             client._call(UNPIN, ByRef(PIN_SCHEME + name))

@@ -248,9 +248,11 @@ def regular_file_fd(file: IO[bytes]) -> int | None:
 
 
 def record_file_object(selection: FileSelection, file: IO[bytes]) -> None:
-    """Record the mode of an open regular file. What comes from a pipe has none to lose."""
+    """Record the mode of an open regular file. What comes from a pipe has none to lose, unless it says so."""
     if (raw := _raw_file(file)) is not None and stat.S_ISREG(mode := os.fstat(raw.fileno()).st_mode):
         selection.record_mode(b"", mode)
+    elif getattr(file, "is_private", False) is True:
+        selection.record_mode(b"", stat.S_IFREG | 0o600)
 
 
 def _raw_file(file: IO[bytes]) -> io.FileIO | None:

@@ -303,3 +303,42 @@ def test_a_failure_is_not_taken_for_a_missing_file(tmp_path):
             for read in (fs.cat_file, lambda it: fs.cat([it, "fine"], on_error="omit")):
                 with pytest.raises(errors.P2pfsError):
                     read(path)
+
+
+@pytest.mark.parametrize(("source", "target", "after"), [
+    (["a", "b"], ["b", "c"], {"b": b"a", "c": b"b", "a[1]": b"a[1]", "a1": b"a1"}),
+    (["a[1]"], ["c"], {"a": b"a", "b": b"b", "c": b"a[1]", "a1": b"a1"}),
+    ("a*", "all/", {"all/a": b"a", "b": b"b", "all/a[1]": b"a[1]", "all/a1": b"a1"}),
+], ids=["chain", "brackets", "into-the-glob"])
+def test_mv_removes_only_what_it_has_moved(fs, top, source, target, after):
+    def full(path):
+        return f"{top}/{path}" if isinstance(path, str) else list(map(full, path))
+
+    fs.pipe({full(it): it.encode() for it in ("a", "b", "a[1]", "a1")})
+    fs.mv(full(source), full(target), recursive=True)
+    assert fs.cat(top, recursive=True) == {full(name): data for name, data in after.items()}
+
+
+def test_mv_changes_nothing_unless_it_can_move_everything(fs, top, tree):
+    fs.pipe({f"{top}/d/x/f": b"1", f"{top}/d/y/f": b"2"})
+    before = fs.find(top)
+    for source, target, error in (
+        ([f"{top}/d"], [f"{top}/e"], IsADirectoryError),  # fsspec does not expand two lists
+        ([f"{top}/d"], f"{top}/e/", FileExistsError),  # and flattens one
+        (f"{top}/set/a.txt", f"{top}/a.txt", PermissionError),
+    ):
+        with pytest.raises(error):
+            fs.mv(source, target, recursive=True)
+        assert fs.find(top) == before
+
+
+@pytest.mark.parametrize("mode", [0o600, 0o644])
+def test_appending_keeps_a_file_private(fs, top, tmp_path, mode):
+    (tmp_path / "log").write_bytes(b"one")
+    (tmp_path / "log").chmod(mode)
+    fs.put("log", top)
+    with fs.open(top, "ab") as file:
+        file.write(b"two")
+    fs.get(top, "back")
+    assert (tmp_path / "back").read_bytes() == b"onetwo"
+    assert (tmp_path / "back").stat().st_mode & stat.S_IROTH == mode & stat.S_IROTH
