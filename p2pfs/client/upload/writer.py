@@ -93,6 +93,8 @@ class VersionWriter(io.BufferedIOBase):
 
     def write(self, data: Buffer, /) -> int:
         """Take all of `data`. Raises what `Client.store` raises; the file can then no longer be stored."""
+        if not memoryview(data).c_contiguous:  # the memory of a transposed array is that of the original
+            raise BufferError("the buffer is not C-contiguous")
         with pickle.PickleBuffer(data).raw() as view, self._lock:  # unlike `cast`, it takes arrays of any shape
             self._check_usable()
             try:

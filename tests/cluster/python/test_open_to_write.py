@@ -183,3 +183,13 @@ def test_a_pickled_client_has_paths_and_no_secrets(cluster, tls_dir, top, tmp_pa
     with pickle.loads(pickled) as copy, multiprocessing.get_context("spawn").Pool(1) as workers:
         assert copy.address == cluster[1].address and content(copy, link) == b"secret"
         assert workers.apply(operator.methodcaller("stat", link), [copy]).size == 6
+
+
+def test_a_transposed_array_is_refused_as_by_other_files(client, top):
+    buffers = pytest.importorskip("_testbuffer")
+    array, transposed = (buffers.ndarray([*range(6)], shape=[2, 3], flags=it) for it in (0, buffers.ND_FORTRAN))
+    with client.open(top, "wb") as file:
+        with pytest.raises(BufferError):
+            file.write(transposed)
+        file.write(array)
+    assert content(client, top) == array.tobytes()
