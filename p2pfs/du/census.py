@@ -28,6 +28,7 @@ from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.branch import BlockLoader
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.multihash import Multihash
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import MAX_SEQ
 from p2pfs.net.handler_session import Session, handles
@@ -97,16 +98,13 @@ class Census(Worker):
     @handles(verbs.DU, admits_limited=True)
     def disk_usage(self, session: Session, request: DuRequest) -> DuResponse:
         """Return the latest figures of a prefix. Fails with NOT_FOUND if it is empty in a current count."""
+        request = request._replace(prefix=request.prefix.removeprefix(PIN_SCHEME))
         limit, prefix = session.limit, request.prefix
         sees_all = Right.READ in limit.rights
         if not (sees_all or limit.may_read(prefix.removesuffix("/"))):
             raise errors.Forbidden(f"give a folder that you may read: {', '.join(limit.readable)}")
         since = min(request.since or math.inf, time.time())
-        if not self._has_count(since) and not len(self._group):
-            self._begin_count(request.recount)
-        if not self._has_count(since) and self._group.join(WAIT_S) and self._failure:
-            failure, self._failure = self._failure, None
-            raise failure
+        self._await_count(since, request.recount)
         progress = min(1.0, self._running.versions / max(1, self._roots.count)) if self._running else None
         with self._reading:
             if (last := self._last) is None:
@@ -120,6 +118,17 @@ class Census(Worker):
             total, *entries = (it._replace(frees=None) for it in (usage.total, *usage.entries))
             usage = usage._replace(total=total, entries=entries)
         return DuResponse(usage, last.began >= since, since, progress)
+
+    def _await_count(self, since: float, is_wanted: bool) -> None:
+        until = time.monotonic() + WAIT_S
+        for _ in range(2):  # the first may have begun for an earlier request, and lack what this caller has stored
+            if not self._has_count(since) and not len(self._group):
+                self._begin_count(is_wanted)
+            if self._has_count(since) or not self._group.join(max(0, until - time.monotonic())):
+                return
+            if self._failure:
+                failure, self._failure = self._failure, None
+                raise failure
 
     def _has_count(self, since: float) -> bool:
         return self._last is not None and self._last.began >= since

@@ -84,3 +84,15 @@ def test_what_cannot_be_read_is_reported_and_tried_again(slow):
     slow.finish()
     answer = slow.ask(recount=True)
     assert answer.usage.unreadable == 1 and not answer.is_current
+
+
+def test_a_quick_count_that_began_before_the_request_is_followed_by_another(monkeypatch):
+    monkeypatch.setattr(census, "WAIT_S", 30)
+    quick = SlowCensus()
+    quick._begin_count(True)  # for another request
+    green.sleep(0)
+    quick.store("b", 5)
+    quick.may_count.set()
+    answer = quick.ask()
+    assert answer.is_current and answer.usage.total.size == 15 and quick.counts == 2
+    quick.stop()
