@@ -17,6 +17,7 @@ lazy import tempfile
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.local.node_files import check_not_of_node
 lazy from p2pfs import units
 
@@ -80,7 +81,7 @@ def name_for(ref: str, cid: CID, pins: list[str]) -> str:
     A pin name that the user did not type is untrusted, so it is skipped if it is hidden (`.profile`) or looks like an
     option.
     """
-    stripped = ref.removeprefix("ipfs://").removeprefix("/ipfs/").rstrip("/")
+    stripped = ref.removeprefix(PIN_SCHEME).removeprefix("ipfs://").removeprefix("/ipfs/").rstrip("/")
     if stripped not in pins and (name := without_date(stripped)) in pins:
         stripped = name
     is_path_or_pin = "/" in stripped or stripped in pins

@@ -148,6 +148,7 @@ class Marking:
         """
         catalog = self.catalog
         if ref is not None:
+            ref = ref.removeprefix(PIN_SCHEME)
             try:
                 resolved = resolve(ref, catalog, self.fetcher, self.config().storage.gc_grace)
             except errors.NotFound:

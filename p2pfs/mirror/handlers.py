@@ -15,6 +15,7 @@ from p2pfs.buckets.names import SCHEME, is_utf8
 from p2pfs.cluster.features import Feature, lacking
 from p2pfs.config.value_types import Secret, spellings
 from p2pfs.content.progress import Work, keeping_alive, report_progress
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.ledger.bulk import frozen_ledger
 from p2pfs.mirror import expiry, manage_mirrors, omissions, promotion, report, restore, verbs
 from p2pfs.mirror.copy_reader import MirrorView
@@ -184,7 +185,7 @@ class _Call:
     def _restore(self) -> None:
         site, command = self._site, self._command
         is_bucket = command.source.startswith(SCHEME)
-        if is_bucket != command.target.startswith(SCHEME) or not command.target:
+        if is_bucket != command.target.startswith(SCHEME) or not command.target.removeprefix(PIN_SCHEME):
             raise errors.UsageError("restore s3://BUCKET[/PREFIX] to s3://NEW_BUCKET, or a pin to a new name")
         site.ledger.proposer.refresh()
         with frozen_ledger(site.ledger.raft_node, site.local) as reader:
@@ -192,7 +193,8 @@ class _Call:
             view.require_state("following", "promoted")
             if not is_bucket:
                 epoch = self._choose(view, PIN_GROUPS)
-                self._send(restore.restore_pin(site, view, epoch, command.source, checked_name(command.target)))
+                name, new_name = (it.removeprefix(PIN_SCHEME) for it in (command.source, command.target))
+                self._send(restore.restore_pin(site, view, epoch, name, checked_name(new_name)))
                 return
             scope, target = Scope.parse(command.source), Scope.parse(command.target)
             if target.prefix:

@@ -20,6 +20,7 @@ from p2pfs.formats import delta, zstd_frames
 from p2pfs.formats.delta import FileRanges
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.import_profile import profile
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.net.handler_session import Session, handles
 from p2pfs.net.pacing.sending import Chunks
 from p2pfs.pins import delta_verbs
@@ -49,14 +50,15 @@ class DifferenceHandlers:
     @handles(delta_verbs.PREVIOUS, admits_limited=True)
     def previous(self, session: Session, query: PreviousQuery) -> Previous:
         """Find the version that a store should be compared with. Only a `like` that is not there is an error."""
+        name = query.name.removeprefix(PIN_SCHEME)
         if query.like is not None:
             like = self.resolver.find_plain(query.like)
             cid: CID | None = like.cid
-            pin = self.versions.newest(checked_name(query.name)) or like.pin
+            pin = self.versions.newest(checked_name(name)) or like.pin
         elif query.name.startswith(SCHEME):
             pin, cid = None, self._object(query.name)
         else:
-            pin = self.versions.newest(checked_name(query.name))
+            pin = self.versions.newest(checked_name(name))
             cid = None if pin is None else self.resolver.find_to_read(str(pin.cid)).cid
         storage = self.config().storage
         chunker = query.chunker or (pin and pin.chunker) or query.default_chunker or storage.chunker

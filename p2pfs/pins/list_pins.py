@@ -19,6 +19,7 @@ from p2pfs.config import Config
 from p2pfs.content.reading.reader import Reader
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.json_records import Count, decode
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
@@ -70,6 +71,8 @@ class ListHandlers:
     @handles(verbs.PAGE, admits_limited=True)
     def page(self, session: Session, request: PageRequest) -> PinPage:
         """Return a page of pins, or of names."""
+        name, pattern = (it and it.removeprefix(PIN_SCHEME) for it in (request.name, request.pattern))
+        request = request._replace(name=name, pattern=pattern)
         if request.pattern is not None:
             check_pattern(request.pattern)
         after = None if request.after is None else _decode_cursor(request.after)
@@ -139,7 +142,7 @@ class ListHandlers:
     @handles(verbs.VERSIONS, admits_limited=True)
     def list_versions(self, session: Session, request: ByName) -> None:
         """List the pins of a name, each with the blocks it shares with the previous version."""
-        name, catalog = request.name, self.catalog
+        name, catalog = request.name.removeprefix(PIN_SCHEME), self.catalog
         if catalog.run(catalog.catalog.find_name, name) is None:
             self.anti_entropy.catch_up()  # it may have just been stored on another node
             if catalog.run(catalog.catalog.find_name, name) is None:

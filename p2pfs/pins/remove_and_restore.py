@@ -9,7 +9,7 @@ from operator import attrgetter
 
 from p2pfs import errors, green
 from p2pfs.buckets.bucket_objects import Objects
-from p2pfs.buckets.names import SCHEME, split_name, split_version
+from p2pfs.buckets.names import SCHEME, check_text, split_name, split_version
 from p2pfs.buckets.rows import object_of
 from p2pfs.catalog import pin_versions
 from p2pfs.catalog.anti_entropy import AntiEntropy
@@ -123,7 +123,7 @@ class RemoveHandlers:
         return ref.rstrip("/") if is_name else ""
 
     def _remove_folder(self, request: RemoveRequest, limit: Limit) -> Iterator[Removed]:
-        if request.ref.startswith(SCHEME):
+        if check_text(request.ref).startswith(SCHEME):
             yield from self._remove_objects(request)
             return
         if not (name := request.ref.removeprefix(PIN_SCHEME).removesuffix("/")):
@@ -160,12 +160,12 @@ class RemoveHandlers:
 
     def _matching_names(self, request: RemoveRequest) -> list[str]:
         """Return the names that match a REF that was not found, if it is a pattern."""
-        replicated_catalog = self.catalog
-        if not request.patterns or not GLOB_CHARS & set(request.ref):
+        replicated_catalog, pattern = self.catalog, request.ref.removeprefix(PIN_SCHEME)
+        if not request.patterns or not GLOB_CHARS & set(pattern):
             return []
-        if replicated_catalog.run(replicated_catalog.catalog.find_removed, name=request.ref):
+        if replicated_catalog.run(replicated_catalog.catalog.find_removed, name=pattern):
             return []  # `report[1]` was a name a moment ago: removing it twice must not remove `report1`
-        return list(pin_versions.matching_names(replicated_catalog, request.ref))
+        return list(pin_versions.matching_names(replicated_catalog, pattern))
 
     def _write_tombstones(self, request: RemoveRequest, pins: Iterable[Pin]) -> Iterator[Removed]:
         """Write tombstones for the pins that the request selects. Each name's must be ordered newest first."""

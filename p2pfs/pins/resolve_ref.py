@@ -140,10 +140,7 @@ class Resolver:
                 raise
         else:
             if may_be_object and not begins_with_cid(ref) and self.objects.has_object(*split_name(ref)):
-                raise errors.UsageError(
-                    f"{ref!r} is both a pin and an object; write {shlex.quote(PIN_SCHEME + ref)} for the pin, or "
-                    f"{shlex.quote(SCHEME + ref)} for the object"
-                )
+                raise ambiguous(ref)
             return resolved
         if may_be_object and (object_row := self._try_object(ref)) is not None:
             return _from_object(ref, object_row)
@@ -211,6 +208,15 @@ class Resolver:
             if self.objects.has_bucket(bucket):
                 raise
             return None
+
+
+def ambiguous(ref: str, is_folder: bool = False) -> errors.UsageError:
+    """Return the refusal of a REF that has two meanings, with the spelling of each."""
+    both, s = ("a folder of pins and one of objects", "s") if is_folder else ("a pin and an object", "")
+    return errors.UsageError(
+        f"{ref!r} is both {both}; write {shlex.quote(PIN_SCHEME + ref)} for the pin{s}, or "
+        f"{shlex.quote(SCHEME + ref)} for the object{s}"
+    )
 
 
 def _from_object(ref: str, row: Row | None) -> ResolvedRef:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from p2pfs import errors
 from p2pfs.buckets import encryption
 from p2pfs.buckets.bucket_objects import Objects
-from p2pfs.buckets.names import SCHEME, split_name
+from p2pfs.buckets.names import SCHEME, check_text, split_name
 from p2pfs.buckets.rows import object_of
 from p2pfs.buckets.verbs import Bucket
 from p2pfs.catalog.pin_notes import PinNotes
@@ -26,7 +26,7 @@ from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
 from p2pfs.pins.reach import EVERYWHERE, Reach
-from p2pfs.pins.resolve_ref import ResolvedRef, Resolver
+from p2pfs.pins.resolve_ref import ResolvedRef, Resolver, ambiguous
 from p2pfs.pins.verbs import ByRef, Entry, Notes, Resolved, Stat
 from p2pfs.protocol import wire
 from p2pfs.transfers.streams import send_rows
@@ -95,8 +95,16 @@ class StatHandlers:
             except (errors.NotFound, errors.Unavailable):
                 if not self.objects.has_bucket(split_name(ref)[0]):
                     raise
+                if self._has_names_in(check_text(ref).removesuffix("/") + "/"):  # the client lists those
+                    if next(self.objects.list_objects(*split_name(ref)), None):
+                        raise ambiguous(ref, is_folder=True) from None
+                    raise
         objects = map(object_of, self.objects.list_objects(*split_name(ref)))
         return (Entry(it.key, CID.parse(it.cid), "file", it.length) for it in objects)
+
+    def _has_names_in(self, folder: str) -> bool:
+        first = self.catalog.run(self.catalog.catalog.names_from, folder, 1)
+        return any(it.startswith(folder) for it in first)
 
     def _directory(self, resolved: ResolvedRef) -> Iterator[Entry]:
         for entry, (kind, size, mode, mtime) in self.reader.entries(resolved.cid):

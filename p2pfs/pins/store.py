@@ -25,6 +25,7 @@ from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, code_of, digest_of
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.formats.stripes.status_records import Survival
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
@@ -61,6 +62,7 @@ class StoreHandlers:
     @handles(verbs.STORE, admits_limited=True)
     def store(self, session: Session, options: StoreOptions) -> Receipt:
         """Build and replicate the DAG, then pin its root."""
+        options = options._replace(name=options.name.removeprefix(PIN_SCHEME))
         rights = session.rights_as(options.role)
         self._check_name(session, options.name, is_part=not options.pinned and Right.LOCAL in session.peer.rights)
         check_retention(rights, options)
@@ -137,6 +139,7 @@ class StoreHandlers:
         """Send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
         if options.keep is not None or options.expires_s is not None or options.notes or options.dry_run:
             raise errors.UsageError("IMPORT has no options keep, expires_s, notes and dry_run")
+        options = options._replace(name=options.name.removeprefix(PIN_SCHEME))
         self._check_name(session, options.name)
         self.catalog.check_space()
         policy = self.policies.requested_policy(options.parity, options.replicas)

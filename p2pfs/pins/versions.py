@@ -19,6 +19,7 @@ from p2pfs.disks.local_store import LocalStore
 from p2pfs.formats.ipld import unixfs, varint
 from p2pfs.formats.ipld.balanced import DagLink
 from p2pfs.formats.ipld.cid import CID, DAG_PB
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.pins.find_version import find_version
 from p2pfs.pins.inform_holders import PinPublisher
 from p2pfs.pins.verbs import ListedPin, StoreOptions
@@ -137,6 +138,7 @@ class Versions:
 
     def find_to_restore(self, ref: str) -> list[Pin]:
         """Like `to_restore`, but catches up with the other members before it tries a short CID or a date."""
+        ref = ref.removeprefix(PIN_SCHEME)
         try:
             return self.to_restore(ref)
         except errors.NotFound:

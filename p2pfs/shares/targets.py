@@ -77,13 +77,13 @@ class Targets:
         try:
             resolved = self.resolver.find(spelled)
         except (errors.NotFound, errors.Unavailable):
-            if folder := self._folder_target(ref):
+            if folder := self._folder_target(spelled):
                 return folder
             raise
         if resolved.row_key is not None:
             return self._object_target(ref, resolved.row_key)
         kind = self.reader.entry(resolved.cid).type
-        if kind == "file" and ref.endswith("/") and (folder := self._folder_target(ref)):
+        if kind == "file" and ref.endswith("/") and (folder := self._folder_target(spelled)):
             return folder
         if kind not in ("file", "directory"):
             raise errors.UsageError(f"{ref!r} is a {kind}; only files and folders can be shared")
@@ -117,9 +117,11 @@ class Targets:
 
     def _folder_target(self, ref: str) -> Target | None:
         """Return the folder of pin names or of a bucket that has this name, if any."""
-        prefix, lookup = ref.removesuffix("/") + "/", Lookup(self)
+        prefix, lookup = ref.removeprefix(PIN_SCHEME).removesuffix("/") + "/", Lookup(self)
         if not ref.startswith(SCHEME) and lookup.has_pins(prefix):
             return Target(NAMES, prefix, "", True)
+        if ref.startswith(PIN_SCHEME):
+            return None
         bucket, key = split_name(prefix)
         if not self.objects.has_bucket(bucket) or (key and not lookup.has_objects(bucket, key)):
             return None

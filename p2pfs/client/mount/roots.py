@@ -27,6 +27,7 @@ from p2pfs.client.mount.tree_nodes import (
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.ipld.cid import CID, begins_with_cid
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.pins.verbs import LIST_BUCKETS, MAX_PAGE, PAGE, RESOLVE, ByRef, FolderEntry, PageRequest
 
 
@@ -44,7 +45,8 @@ def find_root(blocks: Blocks, ref: str | EncryptedRef | None) -> Directory:
     try:
         directory = _directory(blocks, _resolve(blocks, ref), ref)
     except (errors.NotFound, errors.Unavailable) as error:
-        if any((folder := Folder(blocks, now_ns, "", f"{ref.removesuffix('/')}/")).entries()):
+        prefix = ref.removeprefix(PIN_SCHEME).removesuffix("/") + "/"
+        if any((folder := Folder(blocks, now_ns, "", prefix)).entries()):
             return folder
         also_down = [errors.Unready] if isinstance(error, errors.Unavailable) else []  # the first error says more
         with contextlib.suppress(errors.NotFound, *also_down):
@@ -176,7 +178,11 @@ class _Newest(Refreshed):
         self.mode, self._ref, self._directory = directory.mode, ref, directory
 
     def _fetch(self) -> Directory:
-        if (cid := _resolve(self._blocks, self._ref)) != self._directory.cid:
+        try:
+            cid = _resolve(self._blocks, self._ref)
+        except errors.UsageError:  # an object has got this name too
+            cid = _resolve(self._blocks, PIN_SCHEME + self._ref.removeprefix(PIN_SCHEME))
+        if cid != self._directory.cid:
             self._directory = _directory(self._blocks, cid, self._ref)
         return self._directory
 

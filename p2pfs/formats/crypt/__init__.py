@@ -11,6 +11,8 @@
 
 import re
 
+lazy from p2pfs.formats.ipld.cid import begins_with_cid
+
 SCHEME = "p2pfs:"
 """The prefix of a link."""
 AROUND = " \t\r\n\"'`<>()[].,;\ufeff\u201c\u201d\u201e\u2018\u2019\u00ab\u00bb"
@@ -27,9 +29,11 @@ def is_link(ref: object) -> bool:
     """
     if not isinstance(ref, str):
         return False
-    if ref.startswith(f"{SCHEME}//") and "#" not in ref:  # the name of a pin
-        return False
-    return ref.lstrip(AROUND).startswith(SCHEME) or _KEY.match(ref.rpartition("#")[2]) is not None
+    if _KEY.match(ref.rpartition("#")[2]):
+        return True
+    if ref.startswith(f"{SCHEME}//"):  # the name of a pin, such as run#1, unless a link has got two slashes
+        return "#" in ref and begins_with_cid(ref.removeprefix(f"{SCHEME}//").partition("#")[0])
+    return ref.lstrip(AROUND).startswith(SCHEME)
 
 
 def without_key(ref: str) -> str:

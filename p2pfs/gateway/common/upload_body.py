@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.body import Body, Decoder, gather
 from p2pfs.gateway.http.conditional import ConditionFailed, Validators, failed_precondition
@@ -127,7 +128,7 @@ def conditional_write(request: Request, node: NodeClient, name: str) -> Iterator
     if "If-Match" not in request.headers and "If-None-Match" not in request.headers:
         yield lambda: None
         return
-    if not name:
+    if not (name := name.removeprefix(PIN_SCHEME)):
         raise errors.UsageError("a conditional request requires a name")
 
     def check() -> None:

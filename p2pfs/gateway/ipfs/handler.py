@@ -81,8 +81,11 @@ def _find_pin(ctx: RequestContext) -> ContentPath:
     segments = segments[:-1] if is_folder else segments
     try:
         resolved = ctx.node.resolve(name := "/".join(segments))
-    except errors.UsageError:  # an object has this name too
-        resolved = ctx.node.resolve(PIN_SCHEME + name)
+    except (errors.UsageError, errors.Forbidden) as error:  # an object has this name too, perhaps a private one
+        try:
+            resolved = ctx.node.resolve(PIN_SCHEME + name)
+        except errors.NotFound:
+            raise error from None
     count = len(segments) - (len(resolved.trail) - 1)  # pin names may contain slashes
     base = "/".join(("/pins", *map(escaped, segments[:count])))
     return ContentPath(

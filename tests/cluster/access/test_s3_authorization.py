@@ -250,8 +250,10 @@ def test_anonymous_http_reads_obey_the_block_and_a_deny(server: Server) -> None:
     with Client(str(server.node.control)) as client:
         token = client.token(role="read", expires_s=600).token
         assert statuses("secret", {"Authorization": f"Bearer {token}"}) == {200}
-        client.store(io.BytesIO(b"a pin"), name=f"{name}/pinned")
-    assert server.http(f"/pins/{name}/pinned").body == b"a pin", "a pin is not an object"
+        for key in ("pinned", "secret"):
+            client.store(io.BytesIO(b"a pin"), name=f"{name}/{key}")
+    for key in ("pinned", "secret"):
+        assert server.http(f"/pins/{name}/{key}").body == b"a pin", "a pin is not an object"
 
 
 def test_another_spelling_of_a_header_does_not_evade_a_deny(server: Server) -> None:

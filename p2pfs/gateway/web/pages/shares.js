@@ -24,7 +24,8 @@ function NewShare({ path, close }) {
   const [lifetime, setLifetime] = useState(7 * DAY_S);
   const [share, setShare] = useState(null);
   const what = path.endsWith("/") ? "everything in this folder" : "this file";
-  const body = { ref: path.replace(/^ipfs:\/\//, ""), expires_s: Number(lifetime) };
+  const ref = /^(s3|ipfs):\/\//.test(path) ? path.replace(/^ipfs:\/\//, "") : `p2pfs://${path}`;
+  const body = { ref, expires_s: Number(lifetime) };
   const create = async () => setShare(await api("shares", { method: "POST", body }));
   const isShortened = share && share.expires - share.created < body.expires_s - 60;
   return html`<${Dialog} key=${Boolean(share)} title="Share ${nameOf(path)}" onClose=${close}>${share ? html`

@@ -433,3 +433,8 @@ def test_limits_of_an_index() -> None:
             rows(wrong)
     with pytest.raises(errors.Malformed):  # an endless line is not buffered
         list(directory_index.read_rows(iter([directory_index.header_line()] + [b"x" * 1000] * 10**6)))
+
+
+def test_the_spelling_of_a_pin_is_no_link_unless_it_may_hold_a_key() -> None:
+    assert not is_link("p2pfs://runs/a#1")
+    assert is_link(f"p2pfs://{CID_TEXT}/a#k=short") and is_link(f"p2pfs://{CID_TEXT[:20]}#k={'a' * 43}")
