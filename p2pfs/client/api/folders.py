@@ -15,6 +15,8 @@ from p2pfs.client.part_files import local_errors, local_path
 from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.pins.verbs import Linked
 lazy from p2pfs.client.api import pin_tree
+lazy from p2pfs.client.download import small_pins
+lazy from p2pfs.client.download.get_options import GetOptions
 lazy from p2pfs.client.map_ahead import map_ahead
 lazy from p2pfs.client.upload import send
 lazy from p2pfs.formats.source_notes import parents
@@ -22,7 +24,7 @@ lazy from p2pfs.local.file_selection import SkippedEntry
 lazy from p2pfs.pins.batch_verbs import Found
 
 THREADS = 8
-COPIES_AT_ONCE = 500
+FILES_AT_ONCE = 500
 
 
 @checks_arguments
@@ -67,26 +69,38 @@ class FoldersApi(BucketsApi, GetApi):
         """
         top = self._folder(name)
         target = top.path.rpartition("/")[2] if path is None else local_path(path)
-        pins = {it.path: it for it in pin_tree.Names(self).below(top, only_names=True) if it.is_pin}
+        names, done = pin_tree.Names(self), list[Updated]()
+        pins = {it.path: it for it in names.below(top, only_names=True) if it.is_pin}
 
-        def get(item: pin_tree.Item) -> Updated:
-            inside = item.path.removeprefix(f"{top.path}/")
-            local = os.path.join(target, inside)
-            if item.type == "symlink" or any(it in pins for it in parents(item.path)):
-                return _left_out(local, f"{item.path!r} is left out: it is a symbolic link, or lies below another pin")
-            links = (os.path.join(target, it) for it in (inside, *parents(inside)) if it)
-            if any(map(os.path.islink, links)) or (item.type == "file" and os.path.isdir(local)):
-                return _left_out(local, f"{item.path!r} is left out: a symbolic link or a directory is in its way")
-            with local_errors(target=local):
-                os.makedirs(os.path.dirname(local), exist_ok=True)
+        def get(item: pin_tree.Item, local: str) -> Updated:
             return self.get(PIN_SCHEME + item.path, local, update=True, use_umask=use_umask)
+
+        def places() -> Iterator[tuple[str, pin_tree.Item]]:
+            for item in pins.values():
+                inside = item.path.removeprefix(f"{top.path}/")
+                local = os.path.join(target, inside)
+                links = (os.path.join(target, it) for it in (inside, *parents(inside)) if it)
+                if item.type == "symlink" or any(it in pins for it in parents(item.path)):
+                    done.append(_left_out(local, item, "it is a symbolic link, or lies below another pin"))
+                elif any(map(os.path.islink, links)) or (item.type == "file" and os.path.isdir(local)):
+                    done.append(_left_out(local, item, "a symbolic link or a directory is in its way"))
+                else:
+                    with local_errors(target=local):
+                        os.makedirs(os.path.dirname(local), exist_ok=True)
+                    yield local, item
 
         with local_errors(target=target):
             if not os.path.isdir(target):
                 os.mkdir(target)
             elif not update and os.listdir(target):
                 raise errors.Refused(f"{target} is not empty; --update synchronizes it, or give another name")
-        done = list(map_ahead((partial(get, it) for it in pins.values()), THREADS))
+        for batch in map(dict, itertools.batched(places(), FILES_AT_ONCE, strict=False)):
+            found = names.lookup((it.path for it in batch.values()), is_certain=False)
+            files = {local: found[it.path] for local, it in batch.items()}
+            for result in small_pins.get(self._calls, self._deadline(), files, GetOptions(use_umask=use_umask)):
+                done.append(result)
+                del batch[result.path]
+            done += map_ahead((partial(get, it, local) for local, it in batch.items()), THREADS)
         counts = {it: sum(getattr(one, it) for one in done) for it in _COUNTS}
         return Updated(target, **counts, changes=None, left_out=[it for one in done for it in one.left_out])
 
@@ -115,7 +129,7 @@ class FoldersApi(BucketsApi, GetApi):
             return Linked(item.source.cid, full_name, item.size)
 
         copied: list[Linked] = []
-        for keys in itertools.batched((it for it in files if files[it].type == "file"), COPIES_AT_ONCE, strict=False):
+        for keys in itertools.batched((it for it in files if files[it].type == "file"), FILES_AT_ONCE, strict=False):
             found = names.lookup(files[it].path for it in keys)
             jobs = (partial(copy, it, files[it], _is_private(files[it], found[files[it].path])) for it in keys)
             copied += map_ahead(jobs, THREADS)
@@ -125,8 +139,8 @@ class FoldersApi(BucketsApi, GetApi):
 _COUNTS = "new", "changed", "same", "deleted", "kept", "fetched_bytes", "reused_bytes"
 
 
-def _left_out(path: str, reason: str) -> Updated:
-    return Updated(path, 0, 0, 0, 0, 0, left_out=[SkippedEntry(path, reason, "unread")])
+def _left_out(path: str, item: pin_tree.Item, why: str) -> Updated:
+    return Updated(path, 0, 0, 0, 0, 0, left_out=[SkippedEntry(path, f"{item.path!r} is left out: {why}", "unread")])
 
 
 def _is_private(listed: pin_tree.Item, found: Found) -> bool:

@@ -11,6 +11,8 @@ import pytest
 
 from devtools.harness.cluster import Cluster, Node, free_port
 from p2pfs import Client, errors
+from p2pfs.client.mount import block_cache, roots
+from p2pfs.client.rpc.calls import Calls
 from tests.cluster.http.http_client import http_request
 
 MIB = 2**20
@@ -86,7 +88,7 @@ def test_rm_takes_a_folder_only_if_it_is_told_to(node: Node, client: Client) -> 
     store(client, {"old/a": b"a2", "s3://logs/2024/b/c": b"5"})
     for ref in ("old/b/", "s3://logs/2024/", "s3://logs/"):
         assert "--recursive" in node.cli("rm", ref, check=False).stderr
-    for ref in ("", "/", "p2pfs://", "s3://logs/2024", "s3://", "s3://logs/none/"):
+    for ref in ("", "/", "p2pfs://", "s3://logs/2024", "s3://", "s3://logs/none/", "\udcff/", "s3://logs/\udcff/"):
         assert node.cli("rm", "-r", ref, check=False).returncode in (2, 3), ref
     assert len(node.json("rm", "-r", "--dry-run", "old/", "s3://logs/2024/")) == 6
     assert [it["name"] for it in node.json("rm", "-r", "--keep-last=1", "old/")] == ["old/a"]
@@ -119,6 +121,72 @@ def test_a_name_that_is_a_pin_and_an_object_is_refused_with_both_spellings(node:
     with pytest.raises(errors.NotFound):
         client.remove("p2pfs://both/key")
     assert read(client, "both/key") == b"object"
+
+
+def test_whatever_takes_a_name_takes_the_spelling_of_a_pin(node: Node, client: Client, tmp_path: Path) -> None:
+    pin = "p2pfs://spelled/a"
+    with client.open(pin, "wb") as file:
+        file.write(b"one")
+    client.export_car("spelled/a", tmp_path / "car")
+    client.import_car(tmp_path / "car", name="p2pfs://spelled/b")
+    assert [it.name for it in client.names(pattern="*spelled*")] == ["spelled/b", "spelled/a"]
+    for rows in (client.versions(pin), client.history(pin), client.pins(pattern="p2pfs://spelled/a*")):
+        assert [it.name for it in rows] == ["spelled/a"]
+    assert client.du("p2pfs://spelled/").total.size == 6
+    assert client.get(f"{pin}@2200-01-01Z", tmp_path).name == "a"
+    assert client.raise_copies(pin, replicas=2).pins == 0
+    for ref, count in ((pin, 1), ("p2pfs://spelled/*", 2)):
+        assert len(node.json("rm", ref)) == len(node.json("restore", ref)) == count
+    url = f"http://{node.options['gateway.listen']}/api/v1/files/p2pfs%3A%2F%2Fspelled/a"
+    headers = {"Authorization": f"Bearer {client.token(role='store', expires_s=600).token}", "If-None-Match": "*"}
+    assert http_request(url, "PUT", b"two", **headers).status == 412
+
+
+def test_a_name_may_have_a_hash_sign(client: Client, tmp_path: Path) -> None:
+    files = {"run#1": b"small", "run#2": random.randbytes(100_000)}
+    store(client, {f"hashes/{name}": data for name, data in files.items()})
+    client.get_folder("hashes/", tmp_path)
+    assert read_tree(tmp_path) == files and read(client, "p2pfs://hashes/run#1") == b"small"
+
+
+def test_a_folder_of_names_is_never_taken_for_a_bucket(node: Node, client: Client) -> None:
+    client.create_bucket("twin")
+    store(client, {"s3://twin/objects/x": b"1", "s3://twin/both/x": b"2", "twin/both/y": b"3", "twin/pins/z": b"4"})
+    with pytest.raises(errors.NotFound):
+        client.share("p2pfs://twin/objects/")
+    done = node.cli("ls", "twin/both/", check=False)
+    assert done.returncode == 2 and "p2pfs://twin/both/" in done.stderr and "s3://twin/both/" in done.stderr
+    refs = "twin/objects/", "twin/pins/", "p2pfs://twin/both/"
+    assert [it["name"] for ref in refs for it in node.json("ls", ref)] == ["objects/x", "z", "y"]
+
+
+def test_a_mount_stays_with_its_pin(client: Client, tmp_path: Path) -> None:
+    blocks = block_cache.Blocks(block_cache.Remote(client._calls, 30), 16 * MIB)
+    client.store(write_tree(tmp_path, {"f": b"f"}), name="mounted/dir")
+    directory = roots.find_root(blocks, "mounted/dir")
+    client.create_bucket("mounted")
+    store(client, {"s3://mounted/dir": b"object"})
+    assert [name for name, _ in directory.entries()] == [b"f"]
+    assert [name for name, _ in roots.find_root(blocks, "p2pfs://mounted/").entries()] == [b"dir"]
+
+
+def test_get_of_a_folder_fetches_small_files_together(
+    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    files = {f"{it % 2}/{it}": b"%d" % (it // 2) for it in range(12)} | {"empty": b""}
+    store(client, {f"small/{name}": data for name, data in files.items()})
+    (secret := write_tree(tmp_path, {"secret": b"secret"}) / "secret").chmod(0o600)
+    client.store(secret, name="small/secret")
+    verbs, real = list[str](), Calls.call
+    monkeypatch.setattr(Calls, "call", lambda *args, **more: verbs.append(args[2].name) or real(*args, **more))
+    copy = tmp_path / "copy"
+    assert client.get_folder("small/", copy)[1:4] == (14, 0, 0)
+    assert read_tree(copy) == files | {"secret": b"secret"}
+    assert [bool((copy / it).stat().st_mode & stat.S_IROTH) for it in ("0/0", "secret")] == [True, False]
+    write_tree(copy, {"0/0": b"x", "1/1": b"0 and more"})
+    (copy / "0/2").unlink()
+    assert client.get_folder("small/", copy, update=True)[1:4] == (1, 2, 11)
+    assert read_tree(copy) == files | {"secret": b"secret"} and verbs.count("RESOLVE") <= 3  # those that differ
 
 
 def test_cp_makes_objects_without_sending_or_storing_their_bytes(node: Node, client: Client, tmp_path: Path) -> None:
