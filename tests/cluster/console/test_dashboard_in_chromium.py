@@ -18,6 +18,7 @@ from devtools.harness import browser
 from devtools.harness.browser import Browser
 from devtools.harness.cluster import Cluster, free_port
 from devtools.harness.s3 import S3Client
+from p2pfs import Client
 from tests.cluster.console.dashboard_page import DashboardPage
 
 pytestmark = [
@@ -312,3 +313,15 @@ def test_a_first_day_without_a_terminal(driver: Browser, tmp_path: Path) -> None
         page.wait_text("#headline", "node-c is dead")
         cluster[0].kill()
         page.wait_text("#health", "No answer")
+
+
+def test_a_pin_is_shared_although_an_object_has_its_name(tmp_path: Path, driver: Browser) -> None:
+    with Cluster(tmp_path, 1, gateway__listen="127.0.0.1:0") as cluster, Client(cluster[0].control) as client:
+        client.create_bucket("twin")
+        for name in ("twin/a#1", "s3://twin/a#1"):
+            client.store([name.encode()], name=name)
+        page = DashboardPage(cluster, driver)
+        page.log_in("admin", "/files?path=twin/")
+        page.press("Share: a#1")
+        page.press("Create link")
+        assert b"".join(client.read(page.value("Link"))) == b"twin/a#1"
