@@ -140,7 +140,8 @@ class _Planner:
 
     def _key(self, declaration: Declaration) -> _Plan:
         applier, (_, name, settings) = self._applier, declaration
-        old, old_secret = self._find_key(name), None
+        stored = applier.access_keys.stored(name)  # only once: a key that appears meanwhile must fail the transaction
+        old, old_secret = stored if stored and applier.access_keys.unrevoked([stored]) else None, None
         if old is not None:
             with contextlib.suppress(errors.Refused):  # its cluster secret is lost
                 old_secret = applier.access_keys.decrypt(old)
@@ -156,7 +157,7 @@ class _Planner:
             value["revision"] = before.get("revision", 0) + 1
         row = key_row(name, value)
         result = _result(declaration, old is None, changed, _key_warnings(before, changed) if old else ())
-        return _Plan(result, replacement(name, old or applier.access_keys.stored(name), row))
+        return _Plan(result, replacement(name, stored, row))
 
     def _find_key(self, name: str) -> Row | None:
         with contextlib.suppress(errors.NotFound):
