@@ -55,7 +55,10 @@ def test_stripes_beside_a_full_disk_are_spread_after_an_upgrade(tmp_path: Path) 
         fill(small)
         await_state(cluster[0], small, "full")
         files, watch = store(cluster[0], "before", 12), StripeWatch(cluster, WAIT_S)
-        assert min(it.disks_survived for it in watch.count().stripes) == 1, "two blocks share the other disk"
+        # Whether a stripe gives this node two blocks, which then share its other disk, depends on the random node IDs.
+        while min(it.disks_survived for it in watch.count().stripes) != 1:
+            assert len(files) < 10, "two blocks share the other disk"
+            files |= store(cluster[0], f"before-{len(files)}", 12)
         upgrade_all(cluster)
         for node in cluster:
             files |= store(node, f"{node.name}-after")

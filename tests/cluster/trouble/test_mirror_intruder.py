@@ -258,7 +258,7 @@ def test_making_everything_due_is_a_mass_deletion(source: Site, mirror: Site, vi
         if victims == "objects":
             source.do("PUT", path, TAGS, "tagging")
         else:
-            source.client.remove(path[1:])
+            source.client.remove(f"p2pfs:/{path}")
             source.client.store(io.BytesIO(b"pinned"), name=path[1:], expires_s=3600)
     mirror.sync()
     assert state(mirror).has_alert

@@ -126,7 +126,7 @@ def test_version(run: Runner) -> None:
         (["delete", "id"], "did you mean rm?"),
         (["add", "x"], "did you mean store?"),
         (["get", "f", "x", "-o", "y"], "x and --output=y both name the destination"),
-        (["--timeout", "3s", "du"], "did you mean stat?"),
+        (["--timeout", "3s", "info"], "did you mean stat?"),
         (["cat", DIGEST, "x"], f"p2pfs-cli cat sha256:{DIGEST}"),
         (["get"], "usage: p2pfs-cli [options] get"),
         (["disk", "forget"], "usage: p2pfs-cli [options] disk forget"),
