@@ -42,6 +42,6 @@ def test_a_key_that_appears_while_apply_plans_is_not_overwritten(tmp_path, reque
     request.addfinalizer(node.stop)
     node.engine.ledger.raft_cluster.ensure_ledger()
     applier, commit = next(it for it in node.subjects.handlers if isinstance(it, Applier)), node.engine.proposer.commit
-    theirs = plan("their secret")
+    theirs = plan("their-secret")
     monkeypatch.setattr(applier.access_keys, "stored", overtaken)
-    assert isinstance(commit(plan("our secret")), RowKey), "its precondition fails, so it is planned again"
+    assert isinstance(commit(plan("our-secret")), RowKey), "its precondition fails, so it is planned again"
