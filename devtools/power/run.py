@@ -3,6 +3,7 @@
 import collections
 import contextlib
 import itertools
+import math
 import random
 import threading
 import time
@@ -18,6 +19,8 @@ from devtools.power.writers import BUCKET, WRITERS, DataLoss, small_files, succe
 from p2pfs import Client
 
 MOVED = "p2pfs_disk_moved_bytes_total"
+GARBAGE_PER_DISK_BYTES = 4_000_000
+"""Over a fifth of a pack, which large blocks may have filled."""
 SYSTEM_DISK = "lost system disk"
 """The machine loses power, and its `data_dir` does not come back."""
 
@@ -37,7 +40,7 @@ class Run:
         self.machines = Machines(folder, layout, file_system)
         self.figures = collections.Counter[str]()
         self.stage = "the first start"
-        self._chance = random.Random(seed)
+        self._chance, self._replicas = random.Random(seed), layout.replicas
         self._writers = [
             kind(f"w{number}", self.machines.all[number % len(layout.disks)], sizes, self._chance.getrandbits(64))
             for number, (kind, sizes) in enumerate(WRITERS)
@@ -143,7 +146,7 @@ class Run:
         folders, sizes = machine.listed or [machine.node.data_dir], dict[Path, int]()
         with self._writing():
             self._await_writes(2)
-        has_collected = self._begin_gc(machine, 3_000_000)
+        has_collected = self._begin_gc(machine, math.ceil(len(folders) / self._replicas) * GARBAGE_PER_DISK_BYTES)
         return has_shrunk
 
     def _begin_repair(self, machine: Machine) -> Callable[[], bool]:
