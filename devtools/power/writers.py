@@ -183,10 +183,12 @@ WRITERS = (
 
 
 def succeeded(response: S3Response) -> S3Response:
-    """Return a successful response. Raises Unavailable if a power cut may explain the error, or else RuntimeError."""
+    """Return a successful response. Raises Unavailable if a power cut may explain the error; DataLoss, RuntimeError."""
     status, code = response.outcome
     if status < 300 and not code:
         return response
+    if code == "InvalidAccessKeyId":
+        raise DataLoss("the access key is missing")
     raise (Unavailable if status in (200, 503, 507) else RuntimeError)(f"{status} {response.body[:500]!r}")
 
 
