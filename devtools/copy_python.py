@@ -1,8 +1,8 @@
 """Copies the Python that runs it, for a Debian that has none: python -m devtools.copy_python FOLDER PREFIX
 
 FOLDER will be PREFIX on the other machine. It gets the interpreter, the standard library, the headers, and the shared
-libraries that this Python brought along. Packages that pip has already put there are made to use those libraries too.
-It needs binutils and patchelf.
+libraries that this Python brought along, with their licences. Packages that pip has already put there are made to use
+those libraries too. It needs binutils and patchelf.
 """
 
 import os
@@ -11,6 +11,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+from collections.abc import Iterable
 from pathlib import Path
 
 HOME = Path(sys.base_prefix)
@@ -24,6 +25,13 @@ UNUSED = (
     "idlelib", "tkinter", "turtle*", "_tkinter.*", "curses", "_curses*", "readline.*", "_dbm.*", "_gdbm.*",
     "_uuid.*",  # optional, and its library writes below the prefix in which it was built
 )
+LICENSES = Path(__file__).resolve().parents[1] / "conf/licenses"
+"""The upstream text for each library. A Python's prefix does not have them."""
+PROJECTS = {
+    "libcrypto": "openssl", "libssl": "openssl", "libicudata": "libicu", "libicui18n": "libicu", "libicuuc": "libicu",
+}
+"""The libraries whose text in `LICENSES` has another name than they."""
+PUBLIC_DOMAIN = {"libsqlite3"}
 SITECUSTOMIZE = '''\
 """This Python's OpenSSL would look for these where it was built. The values are the defaults of Debian's."""
 import os
@@ -47,6 +55,7 @@ def copy_python(folder: Path, prefix: Path) -> None:
 
     modules = list(library.glob("lib-dynload/*.so"))
     own = _own_libraries(interpreter, *(stdlib / it.relative_to(library) for it in modules))
+    copy_licenses(own, folder / "licenses")
     for path in own:
         shutil.copy(path, folder / "lib")
         if path.name.startswith(("libssl.", "libcrypto.")):  # so that _bulk_tls.c is linked with these
@@ -63,6 +72,16 @@ def copy_python(folder: Path, prefix: Path) -> None:
         for path in library.glob("_sysconfig*"):  # the compiler's flags, and where zoneinfo looks
             text = path.read_text().replace(str(CONFIGURED), str(prefix))
             path.write_text(text.replace(f"{prefix}/share/zoneinfo", "/usr/share/zoneinfo"))
+
+
+def copy_licenses(libraries: Iterable[Path], folder: Path) -> None:
+    """Copy the licence of each shared library to `folder`. Exits if one is not known, since it may not be passed on."""
+    folder.mkdir(exist_ok=True)
+    for name in {it.name.partition(".")[0] for it in libraries} - PUBLIC_DOMAIN:
+        text = LICENSES / f"{PROJECTS.get(name, name)}.txt"
+        if not text.exists():
+            sys.exit(f"this Python brings {name} along: save its licence as {text}; list it in conf/debian/copyright")
+        shutil.copy(text, folder)
 
 
 def _own_libraries(*binaries: Path) -> set[Path]:

@@ -62,6 +62,7 @@ first_boot() {
 
     echo "- its Python is its own, and the authorities and time zones are the system's"
     fails command -v python3
+    test ! -e /usr/lib/p2pfs/lib/libssl.so.3 || grep -q 'Apache License' /usr/lib/p2pfs/licenses/openssl.txt
     grep -q /usr/lib/p2pfs/.*/_bulk_tls "/proc/$(show MainPID)/maps"
     test "$(grep -o '/.*/libssl\.so.*' "/proc/$(show MainPID)/maps" | sort -u | wc -l)" = 1
     /usr/lib/p2pfs/bin/python3 -c 'import ssl; assert ssl.create_default_context().get_ca_certs()'
