@@ -57,7 +57,7 @@ def make_image() -> None:
         ["chroot", IMAGE, "/usr/bin/python3", "-m", "venv", "/opt/tools"],
         ["chroot", IMAGE, "/opt/tools/bin/pip", "install", "--no-index", "--find-links=/wheels", *TOOLS],
         ["chroot", IMAGE, "systemctl", "disable", "prometheus"],
-        ["npm", "install", f"--prefix={IMAGE}/opt/tools", "node@22", "npm@10", "ipfs-car"],
+        ["npm", "install", f"--prefix={IMAGE}/opt/tools", "node@26", "npm@12", "ipfs-car"],
     ):
         subprocess.run(list(map(str, command)), check=True, stdout=subprocess.DEVNULL)
     stamp.write_text(requirements)
