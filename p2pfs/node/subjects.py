@@ -179,7 +179,10 @@ class Subjects:
             Snapshots(
                 local, ledger, objects, engine.fetcher, engine.replicator, stripes, uploads, catalog, policies, versions
             ),
-            LinkHandlers(objects, master_keys, engine.replicator, uploads, reader, resolver, streams, policies),
+            LinkHandlers(
+                objects, master_keys, engine.replicator, uploads, reader, engine.small_reader, resolver, streams,
+                policies,
+            ),
         ]
 
         # restore/

@@ -2,11 +2,13 @@
 
 from typing import Annotated, NamedTuple
 
+from p2pfs.buckets.verbs import MAX_WRITE_ID
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.json_records import at_most
 from p2pfs.pins.verbs import Replicas
+from p2pfs.protocol.block_batch import MAX_BLOCKS_PER_BATCH
 from p2pfs.protocol.rights import Right
-from p2pfs.protocol.verbs import MAX_MESSAGE, NOTHING, Progress, Streaming
+from p2pfs.protocol.verbs import MAX_MESSAGE, NOTHING, Progress, Streaming, Verb
 
 MAX_PATHS = 1000
 
@@ -56,6 +58,30 @@ class SmallPinOptions(NamedTuple):
     default_chunker: str | None = None
 
 
+class SmallLink(NamedTuple):
+    """A stored file of one small leaf, and its key in a bucket."""
+
+    key: str
+    cid: CID
+    is_private: bool = False
+
+
+class SmallLinks(NamedTuple):
+    """Makes objects of stored files."""
+
+    bucket: str
+    links: Annotated[list[SmallLink], at_most(MAX_BLOCKS_PER_BATCH)]
+    write_id: Annotated[str, at_most(MAX_WRITE_ID)] = ""
+    """See `Object.write_id`."""
+
+
+class Omitted(NamedTuple):
+    """The keys whose files are no small leaves, or could not be read in time. LINKOBJECT takes those."""
+
+    keys: list[str]
+
+
+LINKOBJECTS = Verb("LINKOBJECTS", SmallLinks, Omitted, Right.STORE, MAX_MESSAGE)
 LOOKUP = Streaming("LOOKUP", Paths, Found, NOTHING, Right.READ, MAX_MESSAGE)
 PUTPINS = Streaming("PUTPINS", bytes, Progress, NOTHING, Right.STORE, MAX_MESSAGE)
 """Takes a batch as in `protocol/object_batch.py`."""

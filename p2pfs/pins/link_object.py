@@ -1,5 +1,6 @@
 """Handles OBJECT and its variants, which make a stored file an object without copying it."""
 
+import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -8,11 +9,12 @@ from p2pfs.buckets.bucket_objects import Objects
 from p2pfs.buckets.handlers.write_objects import new_object
 from p2pfs.buckets.master_keys.master_keys import MasterKeys
 from p2pfs.buckets.master_keys.object_keys import new_metadata
-from p2pfs.buckets.names import SCHEME, split_name
+from p2pfs.buckets.names import SCHEME, check_text, split_name
 from p2pfs.buckets.redundancy_policies import Policies
 from p2pfs.buckets.rows import ObjectContent
 from p2pfs.buckets.verbs import MAX_WRITE_ID
 from p2pfs.content.reading.reader import Reader
+from p2pfs.content.reading.small_reads import SmallReader
 from p2pfs.content.replicate import Replicator
 from p2pfs.content.upload import Uploads
 from p2pfs.formats.crypt import segments
@@ -21,6 +23,7 @@ from p2pfs.formats.crypt.segments import KEY_BYTES
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.net.handler_session import Session, handles
 from p2pfs.pins import verbs
+from p2pfs.pins.batch_verbs import LINKOBJECTS, Omitted, SmallLinks
 from p2pfs.pins.resolve_ref import Resolver
 from p2pfs.pins.verbs import FullLinkRequest, KeyedLinkRequest, Linked, LinkRequest
 from p2pfs.transfers.records import ingest_progress
@@ -36,6 +39,7 @@ class LinkHandlers:
     replicator: Replicator
     uploads: Uploads
     reader: Reader
+    small_reader: SmallReader
     resolver: Resolver
     streams: Streams
     policies: Policies
@@ -62,6 +66,29 @@ class LinkHandlers:
         return self._put(
             session, request.name, lambda: request.cid, key or None, bool(request.is_private), request.write_id
         )
+
+    @handles(LINKOBJECTS)
+    def link_small_objects(self, session: Session, request: SmallLinks) -> Omitted:
+        """Like LINKOBJECT for files of one small leaf, which share their requests to members and rounds of Raft."""
+        bucket, keys = request.bucket, [it.key for it in request.links]
+        if not all(keys) or len(set(keys)) < len(keys):
+            raise errors.ProtocolError("LINKOBJECTS requires distinct keys")
+        for key in keys:
+            split_name(check_text(f"{bucket}/{key}"))
+        self.objects.bucket(bucket)
+        with self.reader.buffers.buffer() as scratch:
+            contents = dict(self.small_reader.read([it.cid for it in request.links], scratch))
+        policy = self.policies.bucket_policy(bucket)
+        with self.uploads.open_upload(policy, has_stripes=False) as upload:
+            upload.include_blocks(contents)
+            objects = []
+            for key, cid, is_private in request.links:
+                if (data := contents.get(cid)) is not None:
+                    etag = hashlib.md5(data, usedforsecurity=False).hexdigest()
+                    content = ObjectContent(str(cid), len(data), 1, policy.replicas, str(upload.coding or ""))
+                    objects.append(new_object(key, etag, is_private, request.write_id).with_content(content))
+            upload.commit(lambda: self.objects.put(bucket, objects, session.check_awaited))
+        return Omitted([it.key for it in request.links if it.cid not in contents])
 
     def _put(
         self, session: Session, name: str, find: Callable[[], CID], object_key: bytes | None,

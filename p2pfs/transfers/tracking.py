@@ -19,7 +19,7 @@ TRANSFER_KINDS = {
 """The kind that TRANSFERS reports for each verb."""
 CLIENT_VERBS = (
     *TRANSFER_KINDS, "READS", "BLOCK", "WRITEOBJECTS", "READOBJECTS", "READLEAVES", "SENDLEAVES", "OBJECT",
-    "OBJECTWITHKEY", "LINKOBJECT", "CHUNKS", "RANGES",
+    "OBJECTWITHKEY", "LINKOBJECT", "LINKOBJECTS", "CHUNKS", "RANGES",
 )
 """The requests with which clients read or write blocks."""
 

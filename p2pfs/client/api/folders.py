@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from functools import partial
 
 from p2pfs import errors
-from p2pfs.buckets.names import SCHEME, check_text, is_folder_name
+from p2pfs.buckets.names import SCHEME, check_text, is_folder_name, split_name
 from p2pfs.client.answers import InFolder, Updated
 from p2pfs.client.api.buckets import BucketsApi
 from p2pfs.client.api.get import GetApi
@@ -18,7 +18,7 @@ lazy from p2pfs.client.api import pin_tree
 lazy from p2pfs.client.download import small_pins
 lazy from p2pfs.client.download.get_options import GetOptions
 lazy from p2pfs.client.map_ahead import map_ahead
-lazy from p2pfs.client.upload import send
+lazy from p2pfs.client.upload import link_objects
 lazy from p2pfs.formats.source_notes import parents
 lazy from p2pfs.local.file_selection import SkippedEntry
 lazy from p2pfs.pins.batch_verbs import Found
@@ -111,7 +111,7 @@ class FoldersApi(BucketsApi, GetApi):
         `target` ends with a slash, a file keeps its name. Objects appear one by one, and replace those that exist.
         Raises NotFound, and Refused if there is a symbolic link, or if the bucket encrypts its objects.
         """
-        if not check_text(target).startswith(SCHEME):
+        if not (check_text(target).startswith(SCHEME) and split_name(target)[0]):
             raise errors.UsageError(f"the target must be {SCHEME}BUCKET/KEY; for local files, use store and get")
         if self._encrypts(target, None):
             raise errors.Refused("the bucket encrypts its objects, so they cannot share blocks; use get and store")
@@ -123,17 +123,16 @@ class FoldersApi(BucketsApi, GetApi):
         if link := next((it for it in (top, *files.values()) if it.type == "symlink"), None):
             raise errors.Refused(f"{link.path!r} is a symbolic link, which a bucket cannot hold; nothing was copied")
 
-        def copy(key: str, item: pin_tree.Item, is_private: bool) -> Linked:
-            assert item.source is not None
-            full_name = send.link_object(self._calls, item.source.cid, key, is_private, self._deadline())
-            return Linked(item.source.cid, full_name, item.size)
-
-        copied: list[Linked] = []
-        for keys in itertools.batched((it for it in files if files[it].type == "file"), FILES_AT_ONCE, strict=False):
+        copies = {
+            key: Linked(it.source.cid, key, it.size) for key, it in files.items() if it.source and it.type == "file"
+        }
+        for key in copies:  # a name that cannot be a key is refused before anything is copied
+            split_name(check_text(key))
+        for keys in itertools.batched(copies, FILES_AT_ONCE, strict=False):
             found = names.lookup(files[it].path for it in keys)
-            jobs = (partial(copy, it, files[it], _is_private(files[it], found[files[it].path])) for it in keys)
-            copied += map_ahead(jobs, THREADS)
-        return copied
+            privacy = {copies[it]: _is_private(files[it], found[files[it].path]) for it in keys}
+            link_objects.link_all(self._calls, privacy, self._deadline)
+        return list(copies.values())
 
 
 _COUNTS = "new", "changed", "same", "deleted", "kept", "fetched_bytes", "reused_bytes"

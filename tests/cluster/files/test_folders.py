@@ -1,5 +1,6 @@
 """Names with slashes as folders, `du`, a name that is both a pin and an object, and `cp`."""
 
+import hashlib
 import io
 import json
 import random
@@ -9,10 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import Cluster, Node, free_port
+from devtools.harness.cluster import Cluster, Node, free_port, wait_until
+from devtools.harness.s3 import S3Client, serving
 from p2pfs import Client, errors
 from p2pfs.client.mount import block_cache, roots
 from p2pfs.client.rpc.calls import Calls
+from p2pfs.client.upload import link_objects
 from tests.cluster.http.http_client import http_request
 
 MIB = 2**20
@@ -208,6 +211,44 @@ def test_cp_makes_objects_without_sending_or_storing_their_bytes(node: Node, cli
     for source, target, code in (("site/v2", "s3://www/v2/", 9), ("site/v1", "local", 2), ("none", "s3://www/", 3)):
         assert node.cli("cp", source, target, check=False).returncode == code
     assert not list(client.objects("s3://www/v2/"))
+
+
+@pytest.mark.parametrize("parity", ["off", "2+1"])
+def test_cp_links_small_files_together(parity: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    files = {f"{it}.txt": b"%d" % (it // 2) for it in range(200)} | {"empty": b"", "large": random.randbytes(70_000)}
+    with serving(tmp_path / "nodes", cluster__parity=parity) as (nodes, ports), Client(nodes[0].control) as client:
+        client.store(write_tree(tmp_path / "tree", files), name="tree")
+        client.create_bucket("www")
+        verbs, real = list[str](), Calls.call
+        monkeypatch.setattr(Calls, "call", lambda *args, **more: verbs.append(args[2].name) or real(*args, **more))
+        assert [it.name for it in client.copy("tree", "s3://www/")] == sorted(f"s3://www/{it}" for it in files)
+        assert verbs.count("LINKOBJECTS") == 2 and sum(it in ("OBJECT", "LINKOBJECT") for it in verbs) == 1
+        client.remove("tree")
+        client.gc(empty_trash=True)
+        nodes[0].kill()
+        s3 = S3Client(ports[1:])
+        wait_until(lambda: s3("HEAD", "/www/empty").status == 200, 30, "the others have a leader")
+        assert {it: s3("GET", f"/www/{it}").body for it in files} == files
+        headers = s3("HEAD", "/www/7.txt").headers
+        assert (headers["etag"], headers["content-type"]) == (f'"{hashlib.md5(b"3").hexdigest()}"', "text/plain")
+
+
+def test_cp_links_singly_what_a_batch_has_omitted(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    store(client, files := {"omitted/small": b"small", "omitted/large": random.randbytes(100_000)})
+    client.create_bucket("omitted")
+    monkeypatch.setattr(link_objects, "MAX_SMALL", MIB)
+    client.copy("omitted/", "s3://omitted/omitted/")
+    assert {it: read(client, f"s3://omitted/{it}") for it in files} == files
+
+
+def test_cp_refuses_a_bad_target_before_it_copies(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("p2pfs.client.api.folders.FILES_AT_ONCE", 1)
+    store(client, {"targets/strict/a": b"a", f"targets/strict/{'z' * 200}": b"z"})
+    client.create_bucket("strict")
+    for target in ("s3://", f"s3://strict/{'k' * 900}/"):
+        with pytest.raises(errors.UsageError):
+            client.copy("targets/", target)
+    assert not list(client.objects("s3://strict/"))
 
 
 def test_du_counts_versions_redundancy_and_what_others_share(node: Node, client: Client) -> None:

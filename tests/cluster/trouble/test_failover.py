@@ -108,6 +108,14 @@ def test_an_object_whose_answer_is_lost_has_one_version(remote, local, relay, tm
     assert len(list(local.objects(prefix, versions=True))) == 2, "another store is another write"
 
 
+def test_a_copy_whose_answer_is_lost_has_one_version(remote, local, relay, fail_at):
+    local.store([b"small"], name="copied")
+    fail_at(b"LINKOBJECTS", lambda: setattr(relay, "is_mute", True))
+    remote.copy("copied", "s3://versioned/copied")
+    assert remote.address != relay.address
+    assert len(list(local.objects("s3://versioned/copied", versions=True))) == 1
+
+
 def test_a_store_whose_answer_is_lost_is_repeated_unless_that_makes_another_version(
     remote, local, relay, tls_dir, tmp_path, fail_at
 ):
