@@ -28,7 +28,7 @@ from devtools.bench.failover import failover
 from devtools.bench.file_system import fsspec
 from devtools.bench.four_clients import four
 from devtools.bench.growth import doubling, holes, large_get, sparse
-from devtools.bench.hard_disks import hang, hdd_nodes, hdd_puts, hdd_repair, hdd_small, hdds, hdds_slow
+from devtools.bench.hard_disks import hang, hdd_nodes, hdd_repair, hdd_small, hdds, hdds_slow
 from devtools.bench.hdd_interfaces import hdd_interfaces
 from devtools.bench.healing import heal
 from devtools.bench.inprocess_http import inside
@@ -39,6 +39,7 @@ from devtools.bench.mirror_s3 import mirror_s3
 from devtools.bench.mount import mount
 from devtools.bench.one_node import one
 from devtools.bench.parity import parity, parity_repair, parity_space
+from devtools.bench.projects import projects
 from devtools.bench.quiet import quiet
 from devtools.bench.raft_leader import raft_leader
 from devtools.bench.references import ids, loopback
@@ -64,8 +65,8 @@ SLOW: dict[str, Callable[[Bench], None]] = {
     for row in (
         heal, audit, doubling, sparse, holes, attack, delay, workers, http, inside, s3, sse, lists, aws, shared,
         daily, failover, hdds, hdds_slow, hdd_nodes, hang, parity, parity_space, parity_repair, large_get, events,
-        hdd_interfaces, hdd_puts, hdd_repair, hdd_small, cut_leaves, quiet, board,
-        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount, jobs, fsspec,
+        hdd_interfaces, hdd_repair, hdd_small, cut_leaves, quiet, board,
+        slow_clients, raft_leader, mirror, mirror_far, mirror_idle, mirror_s3, sessions, mount, jobs, fsspec, projects,
     )
 }
 """Benchmarks that take minutes per run or need extra programs. They run only when named."""

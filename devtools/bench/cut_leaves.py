@@ -1,15 +1,13 @@
-"""Benchmarks objects of a few leaves beside version 0.8.0, which did not cut any: their space, PUTs and GETs."""
+"""Benchmarks objects of a few leaves, which are cut into pieces: their space, PUTs and GETs."""
 
 import contextlib
-import statistics
 from collections.abc import Iterator
 from pathlib import Path
 
 from devtools.bench.bench import Bench
 from devtools.bench.machine import taken_bytes
 from devtools.bench.table import BenchRow, Goal
-from devtools.harness.checkout import VERSION_0_8, checkout
-from devtools.harness.cluster import ROOT, Cluster, free_port
+from devtools.harness.cluster import Cluster, free_port
 from devtools.harness.processes import MIB, cpu_s
 from devtools.harness.s3 import make_key
 from devtools.scale.real_store import Store
@@ -21,26 +19,21 @@ ROUNDS = 5
 
 
 def cut_leaves(bench: Bench) -> None:
-    """Compare the CPU time of nodes and gateways, on one machine with 3+1 and on three with 2+1."""
+    """Measure the CPU time of nodes and gateways, on one machine with 3+1 and on three with 2+1."""
     for title, nodes, code in (("four disks", 1, "3+1"), ("three nodes", 3, "2+1")):
-        with (
-            bench.run_dir() as folder, _running(folder / "new", ROOT, nodes, code) as new,
-            _running(folder / "old", checkout(VERSION_0_8, folder / "tree"), nodes, code) as old,
-        ):
+        with bench.run_dir() as folder, _running(folder, nodes, code) as store:
             for kib in SIZES_KIB:
-                _compare(bench, f"{title}, {kib} KiB", new, old, 1024 * kib, Redundancy.parse(code))
+                _measure(bench, f"{title}, {kib} KiB", store, 1024 * kib, Redundancy.parse(code))
 
 
 @contextlib.contextmanager
-def _running(folder: Path, tree: Path, nodes: int, code: str) -> Iterator[Store]:
+def _running(folder: Path, nodes: int, code: str) -> Iterator[Store]:
     disks = [folder / f"disk{number}" for number in range(4 * (nodes == 1))]
-    for it in (folder, *disks):
+    for it in disks:
         it.mkdir()
     options = {"cluster__parity": code, "cluster__replicas": "2", "storage__disks": ",".join(map(str, disks))}
     cluster, port = Cluster(folder, nodes, **options), free_port()
     cluster[0].options |= {"s3.listen": f"127.0.0.1:{port}", "s3.processes": "1"}
-    for node in cluster:
-        node.program, node.config = tree / "bin/p2pfs-node", tree / "conf/node.ini"
     with cluster:
         make_key(cluster[0].control)
         store = Store(cluster, port)
@@ -48,17 +41,15 @@ def _running(folder: Path, tree: Path, nodes: int, code: str) -> Iterator[Store]
         yield store
 
 
-def _compare(bench: Bench, what: str, new: Store, old: Store, size: int, code: Redundancy) -> None:
+def _measure(bench: Bench, what: str, store: Store, size: int, code: Redundancy) -> None:
     """Each object is read once, so that no cache has it."""
-    count, before = ROUND_BYTES // size, _space(new)
+    count, before = ROUND_BYTES // size, _space(store)
     rounds = [[f"{size}-{number}-{it}" for it in range(count)] for number in range(ROUNDS)]
-    for method, body, goal in (("PUT", size, None), ("GET", 0, Goal("<=", 1.3))):
-        costs = [[_cpu_s(it, method, keys, body) for it in (new, old)] for keys in rounds]
-        note = f"{1000 * statistics.median(it for it, _ in costs) / count:.1f} ms"
-        bench.add(BenchRow(f"{what}: {method}", "times 0.8.0", [a / b for a, b in costs], goal, note=note))
-        for it in (new, old) if method == "PUT" else ():
-            it.await_idle()  # a growing store indexes its live set once
-    ratio = (_space(new) - before) / (ROUNDS * count * size)
+    for method, body in (("PUT", size), ("GET", 0)):
+        costs_ms = [1000 * _cpu_s(store, method, keys, body) / count for keys in rounds]
+        bench.add(BenchRow(f"{what}: {method}", "CPU ms", costs_ms))
+        store.await_idle()  # a growing store indexes its live set once
+    ratio = (_space(store) - before) / (ROUNDS * count * size)
     bench.add(BenchRow(f"{what}: space", "times the size", [ratio], Goal("<=", 1.05 * code.overhead)))
 
 

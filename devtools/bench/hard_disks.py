@@ -14,10 +14,8 @@ from devtools.bench.bench import Bench, cli
 from devtools.bench.machine import random_file
 from devtools.bench.table import BenchRow, Goal
 from devtools.harness.block_copies import block_copies
-from devtools.harness.checkout import VERSION_0_8, VERSION_0_9, checkout
-from devtools.harness.cluster import ROOT, Cluster, Node, free_port, wait_until
+from devtools.harness.cluster import Cluster, Node, wait_until
 from devtools.harness.processes import MIB, Cost
-from devtools.harness.s3 import S3Client, make_key
 from devtools.harness.slow_disk import BYTES_PER_S, SEEK_S, Counts, SlowDisk
 from p2pfs import Client
 from p2pfs.disks.datadir import sync_file_system
@@ -26,9 +24,6 @@ SLOWDOWN = 4
 """Two cores cannot both simulate and feed four disks at full speed, so `hdds_slow` and `hang` use slower ones."""
 HANG_PROBES = 8
 IDLE_S = 1.0
-PUT_S = 4.0
-PUT_LOADS = ((20_000, 1), (20_000, 16), (3_000_000, 4), (16 * MIB, 5))
-"""Sizes, and numbers of clients."""
 
 
 class Run(NamedTuple):
@@ -52,7 +47,7 @@ class Run(NamedTuple):
 
 @contextlib.contextmanager
 def _cluster(
-    folder: Path, nodes: int, disks_each: int, slowdown: int, tree: Path = ROOT, /, **options: str
+    folder: Path, nodes: int, disks_each: int, slowdown: int, **options: str
 ) -> Iterator[tuple[Cluster, list[SlowDisk]]]:
     """Yield nodes with simulated disks. A single node keeps one replica, and several nodes keep two."""
     with contextlib.ExitStack() as stack:
@@ -64,7 +59,6 @@ def _cluster(
         cluster = Cluster(folder, nodes, **{"cluster__replicas": replicas, "cluster__write_quorum": replicas} | options)
         for number, node in enumerate(cluster):
             node.options["storage.disks"] = ",".join(str(disk.path) for disk in disks[number::nodes])
-            node.program, node.config = tree / "bin/p2pfs-node", tree / "conf/node.ini"
         stack.enter_context(cluster)
         for disk in disks:
             stack.callback(disk.resume)
@@ -200,52 +194,14 @@ def _request_timer(node: Node) -> Callable[[int], float]:
     return store_block
 
 
-def hdd_puts(bench: Bench) -> None:
-    """Put objects on four hard disks at 2+2, beside version 0.9.0, which did not sync their rows to those disks."""
-    with bench.run_dir() as folder:
-        old = checkout(VERSION_0_9, folder / "old")
-        for built in ROOT.glob("p2pfs/**/*.so"):  # or it would hash more slowly
-            shutil.copy(built, old / built.relative_to(ROOT))
-        pairs = [(_put_rates(bench, ROOT), _put_rates(bench, old)) for _ in range(bench.runs)]
-    for index, (size, clients) in enumerate(PUT_LOADS):
-        bench.add(BenchRow(f"{size / 1e6:.3g} MB, {clients} at a time", "PUTs/s", [new[index] for new, _ in pairs]))
-        bench.add(BenchRow("  against 0.9.0", "times", [new[index] / before[index] for new, before in pairs]))
-
-
-def _put_rates(bench: Bench, tree: Path) -> list[float]:
-    def client(size: int, end: float) -> int:
-        s3, count = S3Client([port]), 0
-        while not count or time.monotonic() < end:
-            assert s3("PUT", f"/bench/{os.urandom(8).hex()}", os.urandom(size)).status == 200
-            count += 1
-        return count
-
-    port, rates = free_port(), []
-    options = {"cluster__parity": "2+2", "cluster__replicas": "3", "cluster__write_quorum": "2"}
-    with bench.run_dir() as folder, _cluster(folder, 1, 4, 1, tree, s3__listen=f"127.0.0.1:{port}", **options) as made:
-        make_key(made[0][0].control)
-        assert S3Client([port])("PUT", "/bench").status == 200
-        for size, clients in PUT_LOADS:
-            wait_until(lambda: _counts_if_idle(made[1]), 120, "the disks are idle")
-            with ThreadPoolExecutor(clients) as threads:
-                begin = time.monotonic()
-                counts = threads.map(client, [size] * clients, [begin + PUT_S] * clients)
-                rates.append(sum(counts) / (time.monotonic() - begin))
-    return rates
-
-
 def hdd_small(bench: Bench) -> None:
-    """Scrub four hard disks with objects of 4 KiB at 3+1, and fill a new one, beside version 0.8.0."""
-    with bench.run_dir() as folder:
-        olds = [_small_objects(bench, bench.scaled(4000), checkout(VERSION_0_8, folder / "old"))] * bench.runs
-    news = [_small_objects(bench, bench.scaled(40_000), ROOT) for _ in range(bench.runs)]
+    """Scrub four hard disks with objects of 4 KiB at 3+1, and fill a new one."""
+    runs = [_small_objects(bench, bench.scaled(40_000)) for _ in range(bench.runs)]
     for index, what in enumerate(("scrub", "new disk")):
-        bench.add(BenchRow(f"4 KiB objects, {what}", "blocks/s", [it[index] for it in news]))
-        ratios = [new[index] / old[index] for new, old in zip(news, olds, strict=True)]
-        bench.add(BenchRow("  against 0.8.0", "times", ratios, Goal(">=", 20), note=f"{olds[0][index]:.0f} blocks/s"))
+        bench.add(BenchRow(f"4 KiB objects, {what}", "blocks/s", [it[index] for it in runs]))
 
 
-def _small_objects(bench: Bench, count: int, tree: Path) -> tuple[float, float]:
+def _small_objects(bench: Bench, count: int) -> tuple[float, float]:
     """Return the blocks a second of a scrub and of a repair. Before each, the kernel forgets the blocks' content."""
     def slow_down() -> None:
         for disk in disks:
@@ -257,7 +213,7 @@ def _small_objects(bench: Bench, count: int, tree: Path) -> tuple[float, float]:
             disk.set_speed(SEEK_S, BYTES_PER_S)
 
     options = {"cluster__parity": "3+1", "cluster__replicas": "2"}
-    with bench.run_dir() as folder, _cluster(folder, 1, 4, 1, tree, **options) as (cluster, disks):
+    with bench.run_dir() as folder, _cluster(folder, 1, 4, 1, **options) as (cluster, disks):
         node, new = cluster[0], disks[0]
         for disk in disks:
             disk.set_speed(0, 1e12)

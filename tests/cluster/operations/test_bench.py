@@ -20,7 +20,7 @@ THRESHOLDS = {
     "slow_clients": 2 * [*2 * ["<= 1.25 x ref's time"], "< 600", ">= 100"], "raft_leader": [">= 10000"],
     "mirror": ["<= 1.25 x ref's time", "< 1"], "mirror_idle": [], "sessions": 2 * ["<= 1.1 x ref's time"],
     "mount": ["<= 1 x ref's time", "<= 1.43 x ref's time", *2 * ["<= 1 x ref's time"], "< 200"],
-    "jobs": 2 * ["<= 26"],
+    "projects": [], "jobs": 2 * ["<= 26"],
 }
 """The thresholds of each row. `heal` is omitted, because it waits for a member to be marked out at any size."""
 
