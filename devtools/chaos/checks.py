@@ -20,7 +20,7 @@ from devtools.chaos.world import ChaosCluster
 from devtools.harness.block_copies import BlockCopy
 from devtools.harness.cluster import Node, wait_until
 from devtools.harness.disk_census import Disk, DiskCensus, MapCopies, catalog, count_root, count_stripes, maps_of
-from devtools.harness.parity import pin_maps
+from devtools.harness.parity import pin_maps, replaced_maps
 from p2pfs import Client, errors
 from p2pfs.buckets.gateway_verbs import RowQuery
 from p2pfs.formats.ipld.cid import CID
@@ -251,12 +251,14 @@ class ClusterChecker:
                 self._fail("nothing is written under an empty mount point", f"{name}: {written}")
         fewest, live = size, set[Multihash]()
         coded, parity = count_stripes(disks, self._maps(self._world.nodes[0])), self._world.parity
-        protected = self._check_stripes(coded, size)
+        # Until the next walk, a leaf may rely on the map that its pin had before it was stored again.
+        replaced = count_stripes(disks, replaced_maps(self._world.nodes[0]))
+        protected = self._check_stripes(coded, size) | replaced.protected(parity.parity if parity else 0)
         for name, cid in self._roots(self._world.nodes[0]).items():
             root = count_root(disks, cid)
             live |= {*root.branches, *root.leaves}
             fewest = min(fewest, root.fewest)
-            if lost := set(root.lost) - coded.cut:
+            if lost := set(root.lost) - coded.cut - replaced.cut:
                 self._fail("nothing acknowledged is lost", f"{name} {cid}: {[mh.hex() for mh in lost]}")
             elif below := root.below(min(3, size, parity.replicas if parity else 3), size, protected):
                 copies = f"leaves {sorted(root.leaves.values())}, branches {sorted(root.branches.values())}"

@@ -19,7 +19,7 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence, Set
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import blake3
 
@@ -304,8 +304,8 @@ def _load(disks: Sequence[Disk], cid: CID) -> bytes | None:
     return None
 
 
-def catalog(data_dir: Path) -> dict[tuple[CID, str], CatalogRecord]:
-    """Return a stopped node's catalog records by CID and name, including tombstones. Raises sqlite3.Error."""
+def catalog_table(data_dir: Path, table: str) -> list[dict[str, Any]]:
+    """Return the rows of a table of a stopped node's catalog. Raises sqlite3.Error."""
     with tempfile.TemporaryDirectory(prefix="p2pfs-truth-") as folder:
         # Use a copy, because opening the original would checkpoint its WAL and lock it.
         for path in data_dir.glob("catalog.sqlite*"):
@@ -313,15 +313,19 @@ def catalog(data_dir: Path) -> dict[tuple[CID, str], CatalogRecord]:
         db = sqlite3.connect(Path(folder) / "catalog.sqlite")
         try:
             db.row_factory = sqlite3.Row
-            rows = [dict(row) for row in db.execute("SELECT * FROM pins")]
+            return [dict(row) for row in db.execute(f"SELECT * FROM {table}")]
         finally:
             db.close()
+
+
+def catalog(data_dir: Path) -> dict[tuple[CID, str], CatalogRecord]:
+    """Return a stopped node's catalog records by CID and name, including tombstones. Raises sqlite3.Error."""
     records = [
         CatalogRecord(
             CID.decode(it["cid"]), it["name"], it["replicas"], it["stamp"], it["origin"], bool(it["removed"]),
             it.get("coding"),  # an older version has no such column
         )
-        for it in rows
+        for it in catalog_table(data_dir, "pins")
     ]
     return {(record.cid, record.name): record for record in records}
 

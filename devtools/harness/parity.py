@@ -3,11 +3,11 @@
 import contextlib
 import sqlite3
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from devtools.harness.cluster import Cluster, Node, wait_until
-from devtools.harness.disk_census import Disk, DiskCensus, MapCopies, catalog, count_stripes, maps_of
+from devtools.harness.disk_census import Disk, DiskCensus, MapCopies, catalog, catalog_table, count_stripes, maps_of
 from p2pfs.formats.ipld.cid import CID
 
 CATALOG_S = 60.0
@@ -16,9 +16,18 @@ POLL_S = 0.5
 
 def pin_maps(node: Node) -> set[CID]:
     """Return the stripe maps of the node's live pins, from a copy of its catalog. Raises TimeoutError."""
+    return _from_catalog(node, lambda: maps_of(it.coding for it in catalog(node.data_dir).values() if not it.removed))
+
+
+def replaced_maps(node: Node) -> set[CID]:
+    """Like `pin_maps`, for those that its pins had before."""
+    return _from_catalog(node, lambda: {CID.decode(it["cid"]) for it in catalog_table(node.data_dir, "dropped_maps")})
+
+
+def _from_catalog(node: Node, find: Callable[[], set[CID]]) -> set[CID]:
     def read() -> list[set[CID]]:
         with contextlib.suppress(sqlite3.Error, OSError):  # it was written to, or replaced, while it was copied
-            return [maps_of(it.coding for it in catalog(node.data_dir).values() if not it.removed)]
+            return [find()]
         return []
 
     maps: set[CID] = wait_until(read, CATALOG_S, f"the catalog of {node.name} can be read")[0]

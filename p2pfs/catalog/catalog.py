@@ -265,7 +265,10 @@ class Catalog(PinSearch):
 
     def _merge_one(self, pin: Pin, digests: list[int], counts: list[int]) -> bool:
         old = self.record(pin.key)
-        if is_purgeable(pin, self._purged_ms) if old is None else not supersedes(pin, old):
+        if old is not None and not supersedes(pin, old):
+            self._keep_dropped_map(pin, old)  # other members may have taken it first
+            return False
+        if old is None and is_purgeable(pin, self._purged_ms):
             return False
         if old is None and sum(counts) >= self.max_records:
             self.dropped_records += 1
@@ -276,9 +279,22 @@ class Catalog(PinSearch):
             counts[old.removed] -= 1
             if not old.removed and Protection.of(pin).frees_blocks_of(Protection.of(old)):
                 self._replaced.append(old)
+            self._keep_dropped_map(old, pin)
         counts[pin.removed] += 1
         self._db.execute(f"INSERT OR REPLACE {_INTO_PINS}", _row(pin, bucket, digest))
         return True
+
+    def _keep_dropped_map(self, old: Pin, new: Pin) -> None:
+        """A live leaf may have no copies but the stripes of a map that no record names any more."""
+        if (stripe_map := old.coding and old.coding.map) and stripe_map != Protection.of(new).map:
+            at_ms = old.removed_ms if old.removed else ms_of(new.stamp)
+            self._db.execute("INSERT OR IGNORE INTO dropped_maps VALUES (?, ?)", (at_ms, stripe_map.encode()))
+
+    def purge_dropped_maps(self, until_ms: int) -> None:
+        """Forget the stripe maps that were dropped before `until_ms`."""
+        if any(it.at_ms < until_ms for it in self.dropped_maps(0, limit=1)):
+            with self._transaction():
+                self._db.execute("DELETE FROM dropped_maps WHERE at_ms < ?", (until_ms,))
 
     def take_replaced(self) -> list[Pin]:
         """Return the last live records that merges have replaced, if that may free blocks. Any thread may call this."""

@@ -8,15 +8,15 @@ Calls block, and only one native thread may use a reader at a time.
 import logging
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.catalog.pins import DIGEST_BYTES, MAX_VERSIONS, Key, Pin, partition_of, record_digest
 from p2pfs.catalog.schema import IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, SQLITE_ERRORS, catalog_error
-from p2pfs.cluster.hlc import stamp_of
+from p2pfs.cluster.hlc import MAX_STAMP, ms_of, stamp_of
 from p2pfs.disks.sqlite_files import transaction
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.redundancy import Coding
@@ -47,6 +47,13 @@ _REMOVED_VERSIONS = f"""SELECT CASE
     WHEN EXISTS (SELECT 1 {_RETAINED} AND (created, stamp) > (:created, :stamp)) THEN 0
     ELSE (SELECT count(*) {_RETAINED}) END"""
 """Like _VERSIONS, for a name without live pins and the tombstone of its last stored version."""
+
+
+class DroppedMap(NamedTuple):
+    """A stripe map that a record named until another record with the same key replaced it. It is like a tombstone."""
+
+    at_ms: int
+    cid: CID
 
 
 class CatalogReader:
@@ -169,6 +176,17 @@ class CatalogReader:
                 return page
             after = None
         return self._page(f"{condition} AND stamp < ? AND expires >= ?", (*args, since, ms), after, limit)
+
+    def dropped_maps(self, ms: int, after: DroppedMap | None = None, limit: int = 1000) -> list[DroppedMap]:
+        """Return a page of the stripe maps that were dropped at `ms` or later, oldest first."""
+        query = "SELECT at_ms, cid FROM dropped_maps WHERE (at_ms, cid) > (?, ?) ORDER BY at_ms, cid LIMIT ?"
+        start = (after.at_ms, after.cid.encode()) if after else (ms, b"")
+        with self._errors():
+            rows = self._db.execute(query, (*start, limit)).fetchall()
+        with suppress(errors.BadCid):
+            if all(type(at_ms) is int and 0 <= at_ms <= ms_of(MAX_STAMP) and type(cid) is bytes for at_ms, cid in rows):
+                return [DroppedMap(at_ms, CID.decode(cid)) for at_ms, cid in rows]
+        raise self._damage("a dropped stripe map has no valid time or CID")
 
     def list_removed_names(
         self, ms: int, after: Pin | None, count: int, pattern: str = "*"

@@ -13,6 +13,7 @@ import xxhash
 
 from p2pfs import errors
 from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.reader import DroppedMap
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.hlc import stamp_of
 from p2pfs.formats.ipld.cid import CID
@@ -158,13 +159,14 @@ class GcRoots:
             return ""
 
     def removed(self, since_ms: int, limit: int) -> Iterator[list[Pin]]:
-        """Yield the roots that were removed since `since_ms`, as tombstones."""
-        after = None
-        while page := self.replicated_catalog.run(
-            self.replicated_catalog.catalog.removed_since, since_ms, after, limit
-        ):
+        """Yield the roots that were removed since `since_ms`, and the stripe maps that were replaced, as tombstones."""
+        run, catalog = self.replicated_catalog.run, self.replicated_catalog.catalog
+        page: list[Pin] = []
+        while page := run(catalog.removed_since, since_ms, page[-1] if page else None, limit):
             yield page
-            after = page[-1]
+        maps: list[DroppedMap] = []
+        while maps := run(catalog.dropped_maps, since_ms, maps[-1] if maps else None, limit):
+            yield [dropped_pin(DroppedContent(str(it.cid), it.at_ms)) for it in maps]
         last = ""
         while dropped := self._raft_node.read_any(methodcaller("dropped", since_ms, last, limit)):
             yield list(map(dropped_pin, dropped))

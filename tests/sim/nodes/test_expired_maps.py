@@ -1,6 +1,8 @@
 """A snapshot's leaf is only in the stripe of other content, which is removed just before a long downtime."""
 
 import contextlib
+import math
+import os
 
 import gevent
 import pytest
@@ -8,13 +10,16 @@ import pytest
 from devtools.sim.census import Losses
 from devtools.sim.cluster import DAY_S, HOUR_S, Cluster, pass_time, until
 from devtools.sim.gate import Gate
+from p2pfs.content.stripes.coded_ingest import CodedIngest
 from p2pfs.formats.stripes import stripe_map
+from p2pfs.repair.audit import passes
 from p2pfs.repair.disks.disk_manager import DiskManager
 from p2pfs.repair.resync import Resync
 from p2pfs.repair.stripes.stripe_mover import StripeMover
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import put, with_bucket
-from tests.sim.nodes.clusters import LEAF_BYTES, block_of, boot, leaves, read, stop, store, survival
+from tests.sim.nodes.clusters import LEAF_BYTES, block_of, boot, leaves, promise, read, stop, store, stored, survival
+from tests.sim.nodes.large_store import large_store
 
 
 def copies(cluster, leaf):
@@ -169,6 +174,59 @@ def test_the_tombstone_of_a_retained_map_is_not_purged(folder):
         collect(cluster)
         collect(cluster)
         assert survival(cluster, cid).disks == 1
+
+
+def with_replaced_map(folder, is_removed=False):
+    """Return a large store, and the content of a file whose tail exists only in a map that its pin no longer names.
+
+    A store codes one small leaf, and which one depends on the order in which they are hashed.
+    """
+    def store_coding(tail, machine):
+        CodedIngest.is_striped = lambda self, cid, size: size > len(tail) or cid.multihash == block_of(tail)
+        return machine.ask("store", folder / "files", rehash=True)
+
+    cluster, _ = large_store(folder, [0, 0, 0], cluster__parity="2+1")
+    passes.REPLACED_SHARE = math.inf  # in a large store, one leaf is not worth a walk
+    head, tails = leaves(1), [os.urandom(50_000) for _ in range(2)]
+    (folder / "files").mkdir()
+    for number, tail in enumerate(tails):
+        (folder / f"files/{number}").write_bytes(head + tail)
+    first = store_coding(tails[0], cluster[0])
+    cluster.settle()
+    if is_removed:
+        cluster[1].ask("remove", "files")
+    assert store_coding(tails[1], cluster[1]).coding != first.coding
+    promise(cluster, first.cid)
+    until(lambda: not copies(cluster, tails[0]), "its replicas have gone as surplus", HOUR_S)
+    return cluster, head + tails[0]
+
+
+@pytest.mark.parametrize("is_removed", [False, True], ids=["pin", "tombstone"])
+def test_a_map_that_a_store_has_replaced_stays_until_its_leaves_have_replicas(folder, is_removed):
+    cluster, content = with_replaced_map(folder, is_removed)
+    for _ in range(3):
+        pass_time(DAY_S)
+        gevent.sleep(60)
+    assert read(cluster[2], "files/0") == content and copies(cluster, content[LEAF_BYTES:]) == 2
+
+
+def test_a_replaced_map_outlasts_a_downtime_and_is_then_collected_and_forgotten(folder):
+    def dropped(machine):
+        return machine.call(lambda: machine.engine.catalog.run(machine.engine.catalog.catalog.dropped_maps, 0))
+
+    cluster, content = with_replaced_map(folder)
+    (old_map,) = dropped(cluster[0])
+    stop(*cluster)
+    pass_time(400 * DAY_S)
+    with slow_repair():
+        boot(*cluster)
+        until(lambda: all(it.engine.clock.confirmed_ms() for it in cluster), "the time is confirmed", 4 * DAY_S)
+        collect(cluster)
+        collect(cluster)
+        assert all(dropped(it) == [old_map] for it in cluster) and read(cluster[2], "files/0") == content
+    gevent.sleep(60)
+    collect(cluster)
+    assert old_map.cid.multihash not in stored(cluster) and not any(map(dropped, cluster))
 
 
 def with_lost_leaf(folder):

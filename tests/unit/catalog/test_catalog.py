@@ -4,6 +4,7 @@ import contextlib
 import errno
 import fnmatch
 import io
+import itertools
 import os
 import random
 import re
@@ -26,7 +27,8 @@ from p2pfs.catalog.reader import COLUMNS
 from p2pfs.catalog.reserved_space import RESERVE_BYTES, RESERVE_PAGES
 from p2pfs.catalog.schema import quarantine
 from p2pfs.cluster.hlc import stamp_of
-from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID, DAG_JSON
+from p2pfs.formats.redundancy import Coding, Redundancy
 from tests.unit.catalog.catalog_records import all_lines, all_records, cid, delete_database, pin
 
 
@@ -55,6 +57,35 @@ def test_merge_returns_what_changed_and_keeps_the_newest(catalog: Catalog) -> No
     assert catalog.merge([old]) == []
     assert catalog.merge([new, old]) == [new]
     assert catalog.find_name("a") == new
+
+
+def with_map(number: int, stamp_ms: int, **fields: object) -> Pin:
+    coding = Coding(Redundancy.parse("2+1"), CID(DAG_JSON, cid(number).multihash))
+    return pin(1, "a", stamp_of(stamp_ms), **fields)._replace(coding=coding)
+
+
+@pytest.mark.parametrize("order", [*itertools.permutations(range(3))], ids=str)
+def test_the_maps_of_records_that_lose_a_merge_are_kept_in_any_order(catalog: Catalog, order: tuple[int, ...]) -> None:
+    records = with_map(1, 1000), with_map(2, 2000, removed=True), with_map(3, 3000)
+    catalog.merge(records[it] for it in (*order, *order))
+    assert {it.cid for it in catalog.dropped_maps(0)} == {it.coding.map for it in records[:2]}
+
+
+def test_dropped_maps_are_paged_and_purged_by_age(catalog: Catalog) -> None:
+    catalog.merge([with_map(1, 1000), with_map(1, 1500), with_map(2, 2000), with_map(3, 3000), with_map(4, 4000)])
+    first, *others = catalog.dropped_maps(0)
+    assert [it.at_ms for it in (first, *others)] == [2000, 3000, 4000]
+    assert catalog.dropped_maps(0, first) == catalog.dropped_maps(3000) == others
+    catalog.purge_dropped_maps(3000)
+    assert catalog.dropped_maps(0) == others
+
+
+@pytest.mark.parametrize("damage", ["cid = x'00'", "cid = 'text'", "at_ms = 'text'", "at_ms = 1 << 62"])
+def test_a_damaged_dropped_map_is_reported(catalog: Catalog, damage: str) -> None:
+    catalog.merge([with_map(1, 1000), with_map(2, 2000)])
+    catalog._db.execute(f"UPDATE dropped_maps SET {damage}")
+    with pytest.raises(errors.Corrupt):
+        catalog.dropped_maps(0)
 
 
 ROWS = st.tuples(st.integers(0, 3), st.sampled_from("ab"), st.integers(0, 5), st.booleans())
