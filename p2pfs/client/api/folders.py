@@ -25,11 +25,12 @@ lazy from p2pfs.pins.batch_verbs import Found
 
 THREADS = 8
 FILES_AT_ONCE = 500
+_NO_PATH = "a part of its name is empty, `.` or `..`"
 
 
 @checks_arguments
 class FoldersApi(BucketsApi, GetApi):
-    """`nlp/` is the folder of all names that begin so. It leaves out those with a part that is empty, `.` or `..`."""
+    """`nlp/` is the folder of all names that begin so. No path leads to one with a part that is empty, `.` or `..`."""
 
     def folder(self, name: str, *, recursive: bool = False) -> Iterator[InFolder]:
         """Yield what a folder has, sorted, with names relative to it. Raises NotFound.
@@ -38,7 +39,7 @@ class FoldersApi(BucketsApi, GetApi):
         """
         top, names = self._folder(name), pin_tree.Names(self)
         for it in names.below(top, None if recursive else 1):
-            kind, size = it.type if it.source else "folder", it.size if it.source else None
+            kind, size = it.type if it.source else "folder", it.files_bytes if it.type == "directory" else it.size
             yield InFolder(it.path.removeprefix(f"{top.path}/"), it.source and it.source.cid, kind, size, it.created)
 
     def is_folder(self, name: str) -> bool:
@@ -65,12 +66,14 @@ class FoldersApi(BucketsApi, GetApi):
         """Download the newest version of each pin in a folder into the directory `path`, by default named like it.
 
         The directory must be new or empty unless `update` is set, which fetches only differences and deletes nothing.
-        Each pin appears whole. `left_out` lists symbolic links, and names below another pin. Raises as `get` does.
+        Each pin appears whole. `left_out` lists symbolic links, names below another pin, and those without a path.
+        Raises as `get` does.
         """
         top = self._folder(name)
         target = top.path.rpartition("/")[2] if path is None else local_path(path)
         names, done = pin_tree.Names(self), list[Updated]()
         pins = {it.path: it for it in names.below(top, only_names=True) if it.is_pin}
+        done += (_left_out(target, it, _NO_PATH) for it in names.unlisted)
 
         def get(item: pin_tree.Item, local: str) -> Updated:
             return self.get(PIN_SCHEME + item.path, local, update=True, use_umask=use_umask)
@@ -81,9 +84,9 @@ class FoldersApi(BucketsApi, GetApi):
                 local = os.path.join(target, inside)
                 links = (os.path.join(target, it) for it in (inside, *parents(inside)) if it)
                 if item.type == "symlink" or any(it in pins for it in parents(item.path)):
-                    done.append(_left_out(local, item, "it is a symbolic link, or lies below another pin"))
+                    done.append(_left_out(local, item.path, "it is a symbolic link, or lies below another pin"))
                 elif any(map(os.path.islink, links)) or (item.type == "file" and os.path.isdir(local)):
-                    done.append(_left_out(local, item, "a symbolic link or a directory is in its way"))
+                    done.append(_left_out(local, item.path, "a symbolic link or a directory is in its way"))
                 else:
                     with local_errors(target=local):
                         os.makedirs(os.path.dirname(local), exist_ok=True)
@@ -109,7 +112,7 @@ class FoldersApi(BucketsApi, GetApi):
 
         No content is sent, and the objects share the pin's blocks. `name` may have a date, a path or be a CID. If
         `target` ends with a slash, a file keeps its name. Objects appear one by one, and replace those that exist.
-        Raises NotFound, and Refused if there is a symbolic link, or if the bucket encrypts its objects.
+        Raises NotFound, and Refused for a symbolic link, a name without a path, or a bucket that encrypts its objects.
         """
         if not (check_text(target).startswith(SCHEME) and split_name(target)[0]):
             raise errors.UsageError(f"the target must be {SCHEME}BUCKET/KEY; for local files, use store and get")
@@ -123,6 +126,8 @@ class FoldersApi(BucketsApi, GetApi):
         if link := next((it for it in (top, *files.values()) if it.type == "symlink"), None):
             raise errors.Refused(f"{link.path!r} is a symbolic link, which a bucket cannot hold; nothing was copied")
 
+        if names.unlisted:
+            raise errors.Refused(f"{names.unlisted[0]!r} cannot be copied: {_NO_PATH}; nothing was copied")
         copies = {
             key: Linked(it.source.cid, key, it.size) for key, it in files.items() if it.source and it.type == "file"
         }
@@ -138,8 +143,8 @@ class FoldersApi(BucketsApi, GetApi):
 _COUNTS = "new", "changed", "same", "deleted", "kept", "fetched_bytes", "reused_bytes"
 
 
-def _left_out(path: str, item: pin_tree.Item, why: str) -> Updated:
-    return Updated(path, 0, 0, 0, 0, 0, left_out=[SkippedEntry(path, f"{item.path!r} is left out: {why}", "unread")])
+def _left_out(path: str, name: str, why: str) -> Updated:
+    return Updated(path, 0, 0, 0, 0, 0, left_out=[SkippedEntry(path, f"{name!r} is left out: {why}", "unread")])
 
 
 def _is_private(listed: pin_tree.Item, found: Found) -> bool:

@@ -17,6 +17,7 @@ from p2pfs.pins.verbs import FOLDER, LIST, ByRef, FolderRequest
 from p2pfs.protocol.verbs import MAX_MESSAGE
 
 MAX_PATH_CHARS = 4096
+MAX_UNLISTED = 100
 _MAX_JSON_CHAR_BYTES = 12
 _SHA256 = "sha256:"
 
@@ -48,6 +49,8 @@ class Item(NamedTuple):
     """Whether there are names below it."""
     is_pin: bool = False
     """Whether the path is a name. Other content cannot be changed."""
+    files_bytes: int | None = None
+    """The size of all files in a pinned directory, if it was listed in its folder."""
 
     @classmethod
     def of(cls, path: str, found: Found) -> Item | None:
@@ -71,10 +74,12 @@ def os_error(code: int, path: str, reason: str | None = None) -> OSError:
 
 
 class Names:
-    """Looks paths up and lists them. It keeps nothing, so nothing can be stale."""
+    """Looks paths up and lists them. It caches nothing, so nothing can be stale."""
 
     def __init__(self, client: ClientBase) -> None:
         self._client = client
+        self.unlisted: list[str] = []
+        """The first names and folders that listings have left out, since no path leads to them."""
 
     def lookup(self, paths: Iterable[str], is_certain: bool = True) -> dict[str, Found]:
         """Ask the node about many paths at once."""
@@ -129,9 +134,9 @@ class Names:
         start: str | None = ""
         while start is not None:
             entries, start = self._client._call(FOLDER, FolderRequest(folder=prefix, start=start))
-            # No path leads to a name such as `a//b` or `../a`, or to one that a REF takes for content.
-            entries = [it for it in entries if not (begins_with_cid(it.name) or it.name.startswith(_SHA256))]
-            entries = [it for it in entries if _is_segment(it.name[len(prefix) :].removesuffix("/"))]
+            pathless = {it.name for it in entries if not _has_path(it.name, prefix)}
+            self.unlisted += sorted(pathless)[: MAX_UNLISTED - len(self.unlisted)]
+            entries = [it for it in entries if it.name not in pathless]
             # Only the node knows whether a root with links is a file.
             described = self.lookup((it.name for it in entries if it.cid and not it.cid.is_leaf), is_certain=False)
             for name, cid, size, created, _, has_folder, *_ in entries:
@@ -140,7 +145,7 @@ class Names:
                 elif name not in described:
                     yield Item(name, "file", size, Source(cid, cid), created, has_folder, is_pin=True)
                 elif item := Item.of(name, described[name]):
-                    yield item
+                    yield item._replace(files_bytes=size) if item.type == "directory" else item
 
 
 class RememberedNames(Names):
@@ -161,6 +166,12 @@ class RememberedNames(Names):
         children = super().children(parent)
         self._known.update((it.path, it) for it in children)
         return children
+
+
+def _has_path(name: str, folder: str) -> bool:
+    """No path leads to a name such as `a//b` or `../a`, or to one that a REF takes for content."""
+    is_content = begins_with_cid(name) or name.startswith(_SHA256)
+    return not is_content and _is_segment(name[len(folder) :].removesuffix("/"))
 
 
 def _is_segment(name: str) -> bool:

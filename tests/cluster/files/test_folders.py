@@ -56,20 +56,31 @@ def read(client: Client, ref: str) -> bytes:
 
 
 def test_ls_and_get_take_a_folder_of_names(node: Node, client: Client, tmp_path: Path) -> None:
-    store(client, {"nlp/a": b"old", "nlp/runs/1": b"one", "nlp2/x": b"x", "nlp/../escape": b"no"})
+    store(client, {"nlp/a": b"old", "nlp/runs/1": b"one", "nlp2/x": b"x"})
     store(client, {"nlp/a": b"new"})
     client.store(write_tree(tmp_path / "tree", {"sub/f": b"f"}), name="nlp/tree")
     for ref in ("nlp/", "nlp", "p2pfs://nlp/"):
         rows = [(it["name"], it["type"], it["size"]) for it in node.json("ls", ref)]
-        assert rows == [("a", "file", 3), ("runs", "folder", None), ("tree", "directory", rows[2][2])]
+        assert rows == [("a", "file", 3), ("runs", "folder", None), ("tree", "directory", 1)]
     assert {it["name"] for it in node.json("ls", "-r", "nlp/")} >= {"runs/1", "tree/sub/f"}
     assert node.cli("ls", "nlp/none/", check=False).returncode == errors.NotFound.exit_code
 
     node.cli("get", "nlp/", str(copy := tmp_path / "in"))
-    assert read_tree(copy) == {"a": b"new", "runs/1": b"one", "tree/sub/f": b"f"} and not (tmp_path / "escape").exists()
+    assert read_tree(copy) == {"a": b"new", "runs/1": b"one", "tree/sub/f": b"f"}
     assert node.cli("get", "nlp/", str(copy), check=False).returncode == errors.Refused.exit_code
     store(client, {"nlp/a": b"newer"})
     assert client.get_folder("nlp", copy, update=True)[1:4] == (0, 1, 2) and (copy / "a").read_bytes() == b"newer"
+
+
+@pytest.mark.parametrize("odd", ["../escape", "./a", "sub//a"])
+def test_a_name_without_a_path_is_never_left_out_silently(node: Node, client: Client, tmp_path: Path, odd: str) -> None:
+    store(client, {f"{(top := f'odd{len(odd)}')}/plain": b"yes", f"{top}/{odd}": b"no"})
+    done = node.cli("get", f"{top}/", str(tmp_path / "in"), check=False)
+    assert done.returncode == 10 and "a part of its name is empty" in done.stderr
+    assert read_tree(tmp_path) == {"in/plain": b"yes"}
+    client.create_bucket(top)
+    with pytest.raises(errors.Refused, match="nothing was copied"):
+        client.copy(f"{top}/", f"s3://{top}/")
 
 
 def test_get_of_a_folder_writes_through_no_link(client: Client, tmp_path: Path) -> None:
