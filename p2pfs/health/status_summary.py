@@ -301,7 +301,7 @@ def _full_redundancy(status: Safety, audited: Survival | None) -> Iterator[str]:
     both = majority.cap(blocks) if majority else blocks
     data = f"{'For now, data' if status.away else 'Data'} with {'parity or ' * bool(has_both)}{policy.title}"
     if blocks.disks and not both.disks:
-        yield f"{data} does not stay available after the loss of a node."
+        yield f"{data} would become unavailable if one more node failed."
     elif status.away and not blocks.disks:
         yield f"{data} can be read, but may not survive the loss of a disk."
     else:

@@ -136,7 +136,7 @@ class Dispatcher:
         if peer.limit and (reason := rights.denial_reason(verb.needs, peer.rights | rights.ROLES["admin"])) is None:
             if verb.name in self._limited_handlers:
                 return self._limited_handlers[verb.name]
-            reason = f"needs a role; you may only {peer.limit}"
+            raise errors.Forbidden(f"this needs a certificate with a role; with yours, you may only {peer.limit}")
         raise errors.Forbidden(f"{verb.name} {reason}")
 
 

@@ -29,6 +29,8 @@ from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.protocol.wire import Line
 from p2pfs.repair import trash
 
+_MIN_CID_CHARS = 40
+
 
 class ResolvedRef(NamedTuple):
     """A resolved REF."""
@@ -279,7 +281,9 @@ def _by_name_and_path(
             return pin.cid, parts[count:]
     if hint := _restore_hint(parts, replicated_catalog, grace_s):
         raise errors.NotFound(f"{ref!r}: no pin has this name any more; {hint}")
-    raise errors.NotFound(f"{ref!r}: no pin has this name, and it is no CID ({error})")
+    if len(parts[0]) >= _MIN_CID_CHARS and parts[0].isalnum():  # probably a CID with a typing error
+        raise errors.NotFound(f"{ref!r}: no pin has this name, and it is no CID ({error})")
+    raise errors.NotFound(f"{ref!r}: no pin has this name")
 
 
 def _restore_hint(parts: list[str], replicated_catalog: ReplicatedCatalog, grace_s: float) -> str | None:

@@ -371,7 +371,7 @@ class Pool:
             return "this user may not open it: join the group that it belongs to (ls -l), or run as the node's user"
         if self.is_local and "/" not in self.address:
             return "a control socket is named by its path, and a node on another machine is HOST:PORT"
-        return "start one with `p2pfs-node -c FILE` (see --help), or give its address with --node or P2PFS_NODE"
+        return "start one with `p2pfs-node -c FILE`, or name another with P2PFS_NODE=HOST:PORT and P2PFS_TLS_DIR"
 
     def _connect(self, address: str, timeouts: ClientTimeouts, abort: _Abort, is_patient: bool) -> Connection:
         """Connect, retrying if rejected: a node limits new connections per address and second, and has a queue."""

@@ -35,7 +35,8 @@ def upload[T](source: Source, selection: FileSelection, send: Callable[[], T], i
         try:
             return send()
         except NodeLost as lost:
-            raise errors.Unreachable(f"{lost}; nothing was stored, and a stream cannot be read again") from None
+            advice = "nothing was stored, and a stream cannot be read again: repeat it, and another node takes it"
+            raise errors.Unreachable(f"{lost}; {advice}") from None
     attempt, start = Attempt(Route.REPEATABLE), 0 if file is None else file.tell()
     while True:
         with attempt:

@@ -443,7 +443,7 @@ def test_every_other_verb_is_refused(site: Site) -> None:
             try:
                 send_raw(client, name, *words, body=None if verb.max_body is None else b"")
             except errors.P2pfsError as error:
-                found -= {name} if re.match(f"{name} (needs|is for)", str(error)) else set()
+                found -= {name} if re.match(f"({name}|this) (needs|is for)", str(error)) else set()
         return found
 
     samples = {arguments.INT: 1, arguments.OPTIONAL_INT: 1, arguments.CID_WORD: NOWHERE, arguments.MODE: "check"}

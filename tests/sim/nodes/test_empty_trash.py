@@ -117,7 +117,7 @@ def test_the_trash_is_emptied_once(folder, parity):
     for machine in cluster.machines[1:]:
         machine.cli("gc", "--empty-trash")
     assert stored_blocks(cluster) == kept and not list(a.ask("removed"))
-    with pytest.raises(errors.NotFound, match="it is no CID"):  # and no offer to restore it
+    with pytest.raises(errors.NotFound, match=r"no pin has this name$"):  # and no offer to restore it
         read(a, "gone")
     restart(*cluster)
     cluster.settle()

@@ -43,19 +43,20 @@ def test_it_tells_how_to_restore_a_removed_name_during_gc_grace(folder):
     for ref in ("photos/my 2024", "photos/my 2024/a/b.jpg"):
         assert_unknown(a, ref, f"until {date} .*: p2pfs-cli restore 'photos/my 2024'$")
     for ref in ("photos", "photos/my 2025", "my photos/\udc80"):
-        assert_unknown(a, ref, "it is no CID")
+        assert_unknown(a, ref, "no pin has this name$")
+    assert_unknown(a, "bafkreiewuak2levelbj3rzl55cv3zo6dwq6bjbjt2efon32gy5dgwkn7n1/a", "it is no CID")
     a.ask("create_bucket", "photos")
     assert_unknown(a, "photos/my 2024", "p2pfs-cli restore")
     assert_unknown(a, "photos/my 2025", "no such object")
     a.ask("delete_bucket", "photos")
     pass_time(DAY_S)
-    assert_unknown(a, "photos/my 2024", "it is no CID")
+    assert_unknown(a, "photos/my 2024", "no pin has this name$")
 
 
 def test_a_name_that_is_not_utf8_is_refused(folder):
     (a,) = start_passive(folder, 1)
     a.ask("create_bucket", "photos")
-    assert_unknown(a, "\udc80", "it is no CID")
+    assert_unknown(a, "\udc80", "no pin has this name$")
     for method in ("read", "stat", "remove", "restore", "snapshot", "objects", "versions", "convert", "delete_bucket"):
         for ref in ("\udc80", "photos/\udc80", "s3://\udc80", "s3://\udc80/key", "s3://photos/\udc80"):
             with pytest.raises((errors.NotFound, errors.UsageError, errors.Refused)):

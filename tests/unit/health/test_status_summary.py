@@ -63,7 +63,7 @@ LIMIT = "The voters limit this: buckets need"
     ]),
     ({"majority": THREE._replace(disks=None)}, ["survives the loss of any 2 disks, or any 1 node.", LIMIT]),
     ({"majority": Majority(5, ["e"], 1, 1, 1, "x")}, ["any 1 node.", f"{LIMIT} 3 of their 5 voters, and e is down."]),
-    ({"majority": Majority(2, [], 0, 0, 0, "x")}, ["does not stay available after the loss of a node.", LIMIT]),
+    ({"majority": Majority(2, [], 0, 0, 0, "x")}, ["would become unavailable if one more node failed.", LIMIT]),
     ({"majority": Majority(1, [], None, 0, 0, "x"), "nodes": 1}, ["any 2 disks, but not of this machine."]),
     ({"zones": 2}, ["any 2 nodes, or any 1 zone."]),
     ({"zones": 2, "health": AuditCounts(missing_blocks=1)}, ["any 2 nodes."]),
