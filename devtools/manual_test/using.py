@@ -73,6 +73,7 @@ def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     b.alice(page("p2pfs-cli --cluster=work ls"))
     a.root(page("p2pfs-cli forget --revoke ID", ID=granted))
     b.alice(f"! {remote_command}")
+    b.alice("rm -r .config")  # from here on, this is a node again
     b.alice(page("p2pfs-cli grant --write=nlp/"))
     alice, bob = (f"p2pfs-cli --node={a.ip}:4801 --tls-dir={it}" for it in ("alice", "bob"))
     b.alice(f"echo weights | {alice} store --keep=7 --name=nlp/model - && {alice} ls nlp/ && ! {bob} cat nlp/model")
@@ -80,7 +81,7 @@ def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     a.alice(f"curl -H 'Authorization: Bearer {token}' http://127.0.0.1:4880/api/v1/files/nlp/model | grep weights")
     a.alice(page("p2pfs-cli du") + " | grep nlp/")
     a.alice(page("p2pfs-cli rm -r"))
-    b.alice("rm -r .config; mkdir authority; cd authority\n" + page("umask 077"))
+    b.alice("mkdir authority; cd authority\n" + page("umask 077"))
 
 
 def folders_and_links(page: Pages, a: Machine) -> None:

@@ -70,6 +70,24 @@ def test_a_cluster_in_five_minutes(tmp_path: Path) -> None:
         shell(f"echo {token} | {join}", workdirs[1], **homes["2"])
         with started(start_next, workdirs[1], **homes["2"]):
             run_user_commands(anywhere, tmp_path, homes, sockets)
+            run_laptop_commands(localize((ROOT / "README.md").read_text()), tmp_path, homes["1"])
+
+
+def run_laptop_commands(readme: str, tmp_path: Path, node_home: dict[str, str]) -> None:
+    """`pickle` stands in for torch, and a file object for pandas; tests/cluster/python has the real libraries."""
+    grant, export = (re.search(rf"`({it} .*?)`", readme)[1] for it in ("p2pfs-cli grant", "export"))
+    shell(grant, tmp_path, **node_home)
+    (tmp_path / "corpus").mkdir()
+    (tmp_path / "corpus/part").write_text("rows")
+    (tmp_path / "example.py").write_text("\n".join([
+        "import fsspec, p2pfs, pickle, types",
+        "torch, model = types.SimpleNamespace(save=pickle.dump), [1, 2]",
+        "pandas = types.SimpleNamespace(read_parquet=lambda url: fsspec.open(f'{url}/part').open().read())",
+        example := code_blocks(readme, "python")[0],
+        "assert table == b'rows' and pickle.load(p2pfs.Client().open('nlp/model.pt')) == model",
+    ]))
+    store = example.rpartition("after: ")[2].strip().replace("DIR", "corpus")
+    shell(f"{export}; {store} && python example.py", tmp_path, HOME=str(tmp_path))
 
 
 def run_user_commands(anywhere: str, tmp_path: Path, homes: dict[str, dict[str, str]], sockets: list[Path]) -> None:
