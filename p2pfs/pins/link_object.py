@@ -76,7 +76,8 @@ class LinkHandlers:
         for key in keys:
             split_name(check_text(f"{bucket}/{key}"))
         self.objects.bucket(bucket)
-        with self.reader.buffers.buffer() as scratch:
+        # Not one of `reader.buffers`: a block that is rebuilt or hedged needs another of those.
+        with self.streams.paced_buffers.share_for(session.quota_key).buffer() as scratch:
             contents = dict(self.small_reader.read([it.cid for it in request.links], scratch))
         policy = self.policies.bucket_policy(bucket)
         with self.uploads.open_upload(policy, has_stripes=False) as upload:

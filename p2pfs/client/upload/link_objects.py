@@ -22,13 +22,14 @@ def link_all(calls: Calls, is_private: Mapping[Linked, bool], deadline: Callable
     def link_batch(batch: list[Linked]) -> list[Linked]:
         keys = {split_name(it.name)[1]: it for it in batch}
         links = [SmallLink(key, it.cid, is_private[it]) for key, it in keys.items()]
-        request = SmallLinks(split_name(batch[0].name)[0], links, repeat.new_write_id(calls, deadline()))
-        omitted = calls.call(deadline(), LINKOBJECTS, request, route=repeat.route_of_write(request.write_id))
+        request = SmallLinks(split_name(batch[0].name)[0], links, write_id)
+        omitted = calls.call(deadline(), LINKOBJECTS, request, route=repeat.route_of_write(write_id))
         return [keys[it] for it in omitted.keys]
 
     def link(it: Linked) -> None:
-        send.link_object(calls, it.cid, it.name, is_private[it], deadline())
+        send.link_object(calls, it.cid, it.name, is_private[it], deadline(), write_id=write_id)
 
+    write_id = repeat.new_write_id(calls, deadline())  # for all, since a repeated batch may omit what it had linked
     small = dict.fromkeys(it for it in is_private if it.cid.is_leaf and it.size <= MAX_SMALL)
     others = [it for it in is_private if it not in small]
     batches = batched_by_weight(small, lambda it: block_batch.weight(it.size), block_batch.BATCH_BYTES)

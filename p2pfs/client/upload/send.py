@@ -187,9 +187,11 @@ def object_name(source: str | os.PathLike[str] | IO[bytes], name: str) -> str:
     return f"{name.rstrip('/')}/{default_name(path)}"
 
 
-def link_object(calls: Calls, cid: CID, name: str, is_private: bool, deadline: Deadline, key: bytes = b"") -> str:
+def link_object(
+    calls: Calls, cid: CID, name: str, is_private: bool, deadline: Deadline, key: bytes = b"", write_id: str = ""
+) -> str:
     """Make stored content an object, and return its full name. `key` is the one that it was encrypted with."""
-    write_id = repeat.new_write_id(calls, deadline)
+    write_id = write_id or repeat.new_write_id(calls, deadline)
     if write_id or (is_private and notes.are_known(calls, deadline)):
         request = FullLinkRequest(cid, name, int(is_private), write_id, key)
         return calls.call(deadline, LINKOBJECT, request, route=repeat.route_of_write(write_id)).name
