@@ -21,7 +21,7 @@ def pin_maps(node: Node) -> set[CID]:
 
 def replaced_maps(node: Node) -> set[CID]:
     """Like `pin_maps`, for those that its pins had before."""
-    return _from_catalog(node, lambda: {CID.decode(it["cid"]) for it in catalog_table(node.data_dir, "dropped_maps")})
+    return _from_catalog(node, lambda: {CID.parse(it["cid"]) for it in catalog_table(node.data_dir, "dropped_maps")})
 
 
 def _from_catalog(node: Node, find: Callable[[], set[CID]]) -> set[CID]:

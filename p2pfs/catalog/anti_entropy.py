@@ -435,7 +435,6 @@ class AntiEntropy(Worker):
         needed_ms = min([needed_ms, *(seen.get(id, 0) - AWAY_SLACK_MS for id in away)])
         now_ms = self.replicated_catalog.clock.confirmed_ms() or 0
         until_ms = pins.horizon_ms(int(min(now_ms, needed_ms + 1000 * lifetime_s)), lifetime_s)
-        self.replicated_catalog.run(self._catalog.purge_dropped_maps, until_ms)
         oldest = self.replicated_catalog.run(self._catalog.oldest_removed)
         if oldest is None or not pins.is_purgeable(oldest, until_ms) or self._cluster.missing_members():
             return 0

@@ -37,6 +37,7 @@ LOAD_CACHE_KIB = 32 * 1024
 MAX_IDLE_WAL_BYTES = 16 * 1024 * 1024
 """The WAL shrinks to this size when it is reused after a `load`."""
 _INTO_PINS = f"INTO pins ({COLUMNS}, bucket, digest) VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?,?)"
+_DROP_MAP = "INSERT INTO dropped_maps VALUES (?1, ?2) ON CONFLICT (cid) DO UPDATE SET at_ms = ?2 WHERE at_ms < ?2"
 MAX_RECORDS = 2_000_000
 """The default limit on the number of records."""
 PAGE = 1000
@@ -288,13 +289,12 @@ class Catalog(PinSearch):
         """A live leaf may have no copies but the stripes of a map that no record names any more."""
         if (stripe_map := old.coding and old.coding.map) and stripe_map != Protection.of(new).map:
             at_ms = old.removed_ms if old.removed else ms_of(new.stamp)
-            self._db.execute("INSERT OR IGNORE INTO dropped_maps VALUES (?, ?)", (at_ms, stripe_map.encode()))
+            self._db.execute(_DROP_MAP, (str(stripe_map), at_ms))
 
     def purge_dropped_maps(self, until_ms: int) -> None:
         """Forget the stripe maps that were dropped before `until_ms`."""
-        if any(it.at_ms < until_ms for it in self.dropped_maps(0, limit=1)):
-            with self._transaction():
-                self._db.execute("DELETE FROM dropped_maps WHERE at_ms < ?", (until_ms,))
+        with self._transaction():
+            self._db.execute("DELETE FROM dropped_maps WHERE at_ms < ?", (until_ms,))
 
     def take_replaced(self) -> list[Pin]:
         """Return the last live records that merges have replaced, if that may free blocks. Any thread may call this."""

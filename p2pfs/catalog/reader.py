@@ -8,9 +8,9 @@ Calls block, and only one native thread may use a reader at a time.
 import logging
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.catalog.pin_notes import PinNotes
@@ -47,13 +47,6 @@ _REMOVED_VERSIONS = f"""SELECT CASE
     WHEN EXISTS (SELECT 1 {_RETAINED} AND (created, stamp) > (:created, :stamp)) THEN 0
     ELSE (SELECT count(*) {_RETAINED}) END"""
 """Like _VERSIONS, for a name without live pins and the tombstone of its last stored version."""
-
-
-class DroppedMap(NamedTuple):
-    """A stripe map that a record named until another record with the same key replaced it. It is like a tombstone."""
-
-    at_ms: int
-    cid: CID
 
 
 class CatalogReader:
@@ -177,16 +170,15 @@ class CatalogReader:
             after = None
         return self._page(f"{condition} AND stamp < ? AND expires >= ?", (*args, since, ms), after, limit)
 
-    def dropped_maps(self, ms: int, after: DroppedMap | None = None, limit: int = 1000) -> list[DroppedMap]:
-        """Return a page of the stripe maps that were dropped at `ms` or later, oldest first."""
-        query = "SELECT at_ms, cid FROM dropped_maps WHERE (at_ms, cid) > (?, ?) ORDER BY at_ms, cid LIMIT ?"
-        start = (after.at_ms, after.cid.encode()) if after else (ms, b"")
+    def dropped_maps(self, since_ms: int, after: str, limit: int) -> list[tuple[str, int]]:
+        """Return a page of the stripe maps whose records have lost a merge at `since_ms` or later, by CID."""
+        query = "SELECT cid, at_ms FROM dropped_maps WHERE cid > ? AND at_ms >= ? ORDER BY cid LIMIT ?"
         with self._errors():
-            rows = self._db.execute(query, (*start, limit)).fetchall()
-        with suppress(errors.BadCid):
-            if all(type(at_ms) is int and 0 <= at_ms <= ms_of(MAX_STAMP) and type(cid) is bytes for at_ms, cid in rows):
-                return [DroppedMap(at_ms, CID.decode(cid)) for at_ms, cid in rows]
-        raise self._damage("a dropped stripe map has no valid time or CID")
+            rows = self._db.execute(query, (after, since_ms, limit)).fetchall()
+        for cid, at_ms in rows:
+            if not (type(cid) is str and _is_cid(cid) and type(at_ms) is int and at_ms <= ms_of(MAX_STAMP)):
+                raise self._damage("a dropped stripe map has no valid CID or time")
+        return rows
 
     def list_removed_names(
         self, ms: int, after: Pin | None, count: int, pattern: str = "*"
@@ -419,6 +411,13 @@ def _after(where: str, args: tuple[Any, ...], last: Pin | None) -> tuple[str, tu
         return where, args
     after = (last.stamp, last.stamp, last.cid.encode(), last.name)
     return f"{where} AND stamp <= ? AND (stamp < ? OR (cid, name) > (?, ?))", (*args, *after)
+
+
+def _is_cid(text: str) -> bool:
+    try:
+        return str(CID.parse(text)) == text
+    except errors.BadCid:
+        return False
 
 
 def _is_text(name: str) -> bool:

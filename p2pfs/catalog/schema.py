@@ -35,8 +35,7 @@ CREATE INDEX IF NOT EXISTS tombstones_by_age ON pins (stamp DESC, cid, name) WHE
 CREATE INDEX IF NOT EXISTS tombstones_by_name ON pins (name, created, stamp) WHERE removed;
 CREATE INDEX IF NOT EXISTS meta_copy ON meta (key, value);
 CREATE INDEX IF NOT EXISTS pins_by_expiry ON pins (removed, expires) WHERE expires IS NOT NULL;
-CREATE TABLE IF NOT EXISTS dropped_maps (at_ms INTEGER NOT NULL, cid BLOB NOT NULL, PRIMARY KEY (at_ms, cid))
-    WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS dropped_maps (cid TEXT PRIMARY KEY, at_ms INTEGER NOT NULL) WITHOUT ROWID;
 """
 """Added after the first release. Older versions can still use the file, so SCHEMA is unchanged.
 

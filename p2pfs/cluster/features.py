@@ -27,6 +27,7 @@ class Feature(enum.Enum):
     INFORMED_HOLDERS = "the check that lets members collect garbage while others are away", (0, 10)
     PART_TIME = "members that are not always on", (0, 10)
     PACK_ORDER = "listing the blocks of a pack", (0, 10)
+    DROPPED_MAPS = "listing the stripe maps that have lost their records", (0, 10)
     LIMITS = "certificates and tokens that are limited to prefixes", (0, 10)
     CURRENT_VERBS = "PUTBLOCKS, GETBLOCKS and today's names of verbs", (0, 10)
     """`cluster/former_block_verbs.py`, `Verb.former_name` and `Connection.has_current_verbs` go with this row."""

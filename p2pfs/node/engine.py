@@ -102,6 +102,6 @@ class Engine:
         blocks = BlockServer(local, self.stripes, self.serve_buffers)
         self.handlers: list[object] = [
             cluster, cluster.peers, gossip, self.anti_entropy, ledger, self.raft_node, ledger.raft_cluster,
-            self.proposer, blocks, FormerBlockServer(blocks),
+            self.proposer, blocks, FormerBlockServer(blocks), self.audit.dropped_maps,
         ]
         """The components that handle the verbs of members."""

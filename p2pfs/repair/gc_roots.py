@@ -3,6 +3,7 @@
 Ledger rows with content are presented as pins, so that the same audit, repair and garbage collection serve both.
 """
 
+import contextlib
 import json
 from collections.abc import Callable, Iterable, Iterator
 from operator import methodcaller
@@ -13,7 +14,6 @@ import xxhash
 
 from p2pfs import errors
 from p2pfs.catalog.pins import Pin
-from p2pfs.catalog.reader import DroppedMap
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.hlc import stamp_of
 from p2pfs.formats.ipld.cid import CID
@@ -23,6 +23,8 @@ from p2pfs.ledger.rows import MAX_SEQ, Row
 from p2pfs.ledger.storage.reader import DroppedContent, WriteResult
 
 ORIGIN = "ledger"
+_MAP_PREFIX = "bagu"
+"""How a CID with the codec of stripe maps begins."""
 
 
 class RootsPage(NamedTuple):
@@ -164,13 +166,29 @@ class GcRoots:
         page: list[Pin] = []
         while page := run(catalog.removed_since, since_ms, page[-1] if page else None, limit):
             yield page
-        maps: list[DroppedMap] = []
-        while maps := run(catalog.dropped_maps, since_ms, maps[-1] if maps else None, limit):
-            yield [dropped_pin(DroppedContent(str(it.cid), it.at_ms)) for it in maps]
-        last = ""
-        while dropped := self._raft_node.read_any(methodcaller("dropped", since_ms, last, limit)):
-            yield list(map(dropped_pin, dropped))
-            last = dropped[-1].cid
+        for read in (self._dropped_by_catalog, self._dropped_by_ledger):
+            last = ""
+            while dropped := read(since_ms, last, limit):
+                yield list(map(dropped_pin, dropped))
+                last = dropped[-1].cid
+
+    def dropped_maps(self, after: str, limit: int) -> list[CID]:
+        """Return a page of the stripe maps that have lost their record without a tombstone, by CID as text."""
+        after = max(after, _MAP_PREFIX)
+        found = {it.cid for read in (self._dropped_by_catalog, self._dropped_by_ledger) for it in read(0, after, limit)}
+        return [CID.parse(it) for it in sorted(found)[:limit] if it.startswith(_MAP_PREFIX)]
+
+    def purge_dropped_maps(self, until_ms: int) -> None:
+        """Forget those of the catalog that a sweep has found to be no longer needed."""
+        with contextlib.suppress(errors.NoSpace):  # the next sweep tries again
+            self.replicated_catalog.run(self.replicated_catalog.catalog.purge_dropped_maps, until_ms)
+
+    def _dropped_by_catalog(self, since_ms: int, after: str, limit: int) -> list[DroppedContent]:
+        rows = self.replicated_catalog.run(self.replicated_catalog.catalog.dropped_maps, since_ms, after, limit)
+        return [DroppedContent(*it) for it in rows]
+
+    def _dropped_by_ledger(self, since_ms: int, after: str, limit: int) -> list[DroppedContent]:
+        return self._raft_node.read_any(methodcaller("dropped", since_ms, after, limit))
 
 
 def rows_as_pins(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:

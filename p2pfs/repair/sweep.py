@@ -6,6 +6,7 @@ from p2pfs import errors
 from p2pfs.catalog.pins import Pin
 from p2pfs.content.stripes.expired_maps import ExpiredMaps
 from p2pfs.disks.index.live_table import LiveTable
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.ledger.storage.reader import DroppedContent
 from p2pfs.repair.audit.audit_report import AuditReport
 from p2pfs.repair.audit.audit_schedule import AuditSchedule, AuditWork
@@ -40,7 +41,7 @@ class Sweep:
         assert live_set.table is not None
         blocker = self._blocker(live_set, gc_result, report)
         unread_stripes = self._spare_stripes(live_set, bool(blocker))  # also then: reads and repair need them
-        report.gc_blocker = blocker or unread_stripes
+        report.gc_blocker = blocker or unread_stripes or self._spare_stripes_of_others(live_set, gc_result)
         waiting = [gc_result.too_recent, gc_result.deferred]
         if report.gc_blocker:
             waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
@@ -122,10 +123,23 @@ class Sweep:
             return f"cannot read the stripes of removed content: {error}"
         return self._add_new_pins(live_set) if needed else ""
 
+    def _spare_stripes_of_others(self, live_set: LiveSet, gc_result: GcResult) -> str:
+        """Like `_spare_stripes`. It comes after the sync, so the members have seen what the walk has."""
+        try:
+            maps = self._expired_maps.needed_of_others() if gc_result.candidates else []
+        except errors.P2pfsError as error:
+            return f"cannot read the stripes that the members have seen removed: {error}"
+        live_set.retain(_tombstones(maps, live_set))
+        return self._add_new_pins(live_set) if maps else ""
+
     def _orphans(self, live_set: LiveSet, is_blocked: bool) -> list[Pin]:
         """Tombstones are lost only with their catalog or ledger, so one search after a start or a rebuild will do."""
         if (state := (live_set.walks.sources, is_blocked)) in self._without_orphans:
             return []
         if not (maps := self._expired_maps.needed_orphans()):
             self._without_orphans.add(state)
-        return [dropped_pin(DroppedContent(str(it), live_set.retains_since_ms)) for it in maps]
+        return _tombstones(maps, live_set)
+
+
+def _tombstones(maps: list[CID], live_set: LiveSet) -> list[Pin]:
+    return [dropped_pin(DroppedContent(str(it), live_set.retains_since_ms)) for it in maps]

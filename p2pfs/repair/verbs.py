@@ -2,9 +2,10 @@
 
 from typing import Annotated, NamedTuple
 
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.json_records import between
 from p2pfs.protocol.rights import Right
-from p2pfs.protocol.verbs import NOTHING, Verb
+from p2pfs.protocol.verbs import MAX_SMALL, NOTHING, Verb
 
 _Age = Annotated[float, between(0, 1e9)]
 
@@ -83,4 +84,17 @@ class ScrubState(NamedTuple):
     total: int | None = None
 
 
+class After(NamedTuple):
+    """Asks for the page that follows a CID, or for the first."""
+
+    after: str = ""
+
+
+class Maps(NamedTuple):
+    """A page of stripe maps, in the order of their CIDs as text. It is empty at the end."""
+
+    maps: list[CID]
+
+
+DROPPEDMAPS = Verb("DROPPEDMAPS", After, Maps, Right.MEMBER, MAX_SMALL)
 REPAIR_STATE = Verb("HEALTH", NOTHING, RepairState, Right.MEMBER, is_control=True)

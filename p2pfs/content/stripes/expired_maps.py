@@ -40,10 +40,13 @@ JOB_BLOCKS = 256
 class ExpiredMaps:
     """Reads the stripe maps that are about to be collected."""
 
-    def __init__(self, stripes: StripeStore, removed: Removed, look_up: LookUp, orphans: OrphanedMaps) -> None:
-        """The functions are `GcRoots.removed` and `LiveSet.look_up`."""
+    def __init__(
+        self, stripes: StripeStore, removed: Removed, of_others: Callable[[], Iterable[CID]], look_up: LookUp,
+        orphans: OrphanedMaps,
+    ) -> None:
+        """The functions are `GcRoots.removed`, `DroppedMaps.of_others` and `LiveSet.look_up`."""
         self._stripes, self._local = stripes, stripes.here.local
-        self._removed = removed
+        self._removed, self._of_others = removed, of_others
         self._look_up = look_up
         self._orphans = orphans
 
@@ -61,6 +64,14 @@ class ExpiredMaps:
     def needed_orphans(self) -> list[CID]:
         """Like `still_needed`, for the maps that have no tombstone."""
         return [it for it in self._orphans.find() if self._is_needed(it)]
+
+    def needed_of_others(self) -> list[CID]:
+        """Like `still_needed`, for the maps that only other members have seen go."""
+        needed: list[CID] = []
+        for maps in itertools.batched(self._of_others(), PAGE) if self._stripes.here.has_parity else ():
+            marked = self._local.run(self._look_up, [it.multihash for it in maps])
+            needed += (it for it in maps if it.multihash not in marked and self._is_needed(it))
+        return needed
 
     def _going(self, maps: list[CID], is_leaving: bool) -> list[CID]:
         marked = self._look_up(it.multihash for it in maps)

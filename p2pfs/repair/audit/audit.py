@@ -46,6 +46,7 @@ from p2pfs.repair.audit.loss_watch import LossWatch
 from p2pfs.repair.audit.lost_pins import DamagedPin, LostPinFinder
 from p2pfs.repair.audit.passes import Passes, RegularAudit
 from p2pfs.repair.audit.pending_changes import Backlog
+from p2pfs.repair.dropped_maps import DroppedMaps
 from p2pfs.repair.gc_roots import GcRoots
 from p2pfs.repair.horizon import Horizon
 from p2pfs.repair.mark.live_set import SAVE_S, LiveSet, SavedAudit
@@ -102,7 +103,10 @@ class Audit(Worker):
             data_dir / INDEX / "live.sqlite", stripes.here.index.verify,
         )
         self.orphaned_maps = OrphanedMaps(stripes, self.live_set.shard)
-        expired = ExpiredMaps(stripes, gc_roots.removed, self.live_set.look_up, self.orphaned_maps)
+        self.dropped_maps = DroppedMaps(cluster, gc_roots)
+        expired = ExpiredMaps(
+            stripes, gc_roots.removed, self.dropped_maps.of_others, self.live_set.look_up, self.orphaned_maps
+        )
         self.horizon = Horizon(cluster, anti_entropy, gc_roots, self.live_set, backlog, replicator, expired, config)
         self.remover = Remover(stripes, self.live_set, self.horizon, lambda: config().cluster.replicas)
         self.diff = DiskDiff(

@@ -68,16 +68,17 @@ def with_map(number: int, stamp_ms: int, **fields: object) -> Pin:
 def test_the_maps_of_records_that_lose_a_merge_are_kept_in_any_order(catalog: Catalog, order: tuple[int, ...]) -> None:
     records = with_map(1, 1000), with_map(2, 2000, removed=True), with_map(3, 3000)
     catalog.merge(records[it] for it in (*order, *order))
-    assert {it.cid for it in catalog.dropped_maps(0)} == {it.coding.map for it in records[:2]}
+    assert dict(catalog.dropped_maps(0, "", 9)).keys() == {str(it.coding.map) for it in records[:2]}
 
 
 def test_dropped_maps_are_paged_and_purged_by_age(catalog: Catalog) -> None:
     catalog.merge([with_map(1, 1000), with_map(1, 1500), with_map(2, 2000), with_map(3, 3000), with_map(4, 4000)])
-    first, *others = catalog.dropped_maps(0)
-    assert [it.at_ms for it in (first, *others)] == [2000, 3000, 4000]
-    assert catalog.dropped_maps(0, first) == catalog.dropped_maps(3000) == others
+    first, *others = rows = catalog.dropped_maps(0, "", 9)
+    assert sorted(at_ms for _, at_ms in rows) == [2000, 3000, 4000]
+    assert catalog.dropped_maps(0, "", 1) == [first] and catalog.dropped_maps(0, first[0], 9) == others
+    newer = catalog.dropped_maps(3000, "", 9)
     catalog.purge_dropped_maps(3000)
-    assert catalog.dropped_maps(0) == others
+    assert catalog.dropped_maps(0, "", 9) == newer == [it for it in rows if it[1] >= 3000]
 
 
 @pytest.mark.parametrize("damage", ["cid = x'00'", "cid = 'text'", "at_ms = 'text'", "at_ms = 1 << 62"])
@@ -85,7 +86,7 @@ def test_a_damaged_dropped_map_is_reported(catalog: Catalog, damage: str) -> Non
     catalog.merge([with_map(1, 1000), with_map(2, 2000)])
     catalog._db.execute(f"UPDATE dropped_maps SET {damage}")
     with pytest.raises(errors.Corrupt):
-        catalog.dropped_maps(0)
+        catalog.dropped_maps(0, "", 9)
 
 
 ROWS = st.tuples(st.integers(0, 3), st.sampled_from("ab"), st.integers(0, 5), st.booleans())
