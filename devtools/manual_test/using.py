@@ -89,7 +89,7 @@ def folders_and_links(page: Pages, a: Machine) -> None:
     for prefix in ("s3 mb drafts", "s3 rb", "ls --versions s3://", "store DIR --name=s3://"):
         a.alice(page(f"p2pfs-cli {prefix}", DIR="photos"))
     a.alice(page("p2pfs-cli cp photos", BUCKET="photos"))
-    a.alice("cd $(mktemp -d); " + page("p2pfs-cli get s3://photos/2024/"))
+    a.alice("cd $(mktemp -d); " + page("p2pfs-cli get s3://photos/2024/ "))
     a.alice("p2pfs-cli store --name=backup/a a.jpg")
     names = {"CID/path": a.alice("p2pfs-cli store photos").split()[0] + "/a.txt", "BUCKET/KEY": "photos/2024/a.jpg"}
     links = [a.alice(page(f"p2pfs-cli share {it}", **names)) for it in ("--expires", "CID", "backup/", "photos/")]
@@ -140,7 +140,7 @@ def buckets(page: Pages, a: Machine, b: Machine, c: Machine, d: Machine) -> None
     for prefix in ("s3 key rm", "s3 quota", "s3 parity", "ls s3://", "ls s3://photos", "rm s3://", "store a.jpg",
                   "snapshot photos"):
         a.alice(page(f"p2pfs-cli {prefix}", ACCESS_KEY=spare))
-    a.alice(f"mkdir got; cd got; {page('p2pfs-cli get photos/2024')}")
+    a.alice(f"mkdir got; cd got; {page('p2pfs-cli get s3://photos/2024/a')}")
     folders_and_links(page, a)
 
     a.alice(f"mv photos photos.old; ({page('mkdir -p ~/photos')}) &> mount.log &")

@@ -188,7 +188,7 @@ class GcRoots:
         return [DroppedContent(*it) for it in rows]
 
     def _dropped_by_ledger(self, since_ms: int, after: str, limit: int) -> list[DroppedContent]:
-        return self._raft_node.read_any(methodcaller("dropped", since_ms, after, limit))
+        return self._raft_node.read_any(lambda it: it.dropped(since_ms, after, limit))
 
 
 def rows_as_pins(rows: Iterable[Row], replicas: int) -> Iterator[Pin]:

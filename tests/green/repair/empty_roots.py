@@ -27,6 +27,9 @@ class FakeCatalog:
     def removed_since(self, ms: int, after: Pin | None, limit: int) -> list[Pin]:
         return []
 
+    def dropped_maps(self, since_ms: int, after: str, limit: int) -> list[tuple[str, int]]:
+        return []
+
     def check(self) -> None:
         if self.is_damaged:
             self.quarantined, self.is_damaged = Path("quarantine/catalog.sqlite.1"), False
