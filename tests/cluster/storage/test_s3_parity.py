@@ -159,8 +159,8 @@ def test_a_restored_conflict_reuses_its_stripes(node: Node) -> None:
 
 
 def stored_mib(folder: Path) -> int:
-    """Return the size of the large blocks on all disks."""
-    return sum(it.size == MIB for it in block_copies(*filter(Path.is_dir, folder.iterdir())))
+    """Return the size of the large blocks in a data directory, or on the disks in a folder."""
+    return sum(it.size == MIB for it in block_copies(folder, *filter(Path.is_dir, folder.iterdir())))
 
 
 @pytest.mark.slow
