@@ -21,6 +21,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
+from devtools.harness.cluster import wait_until
 from devtools.harness.lifecycle import Started
 from devtools.harness.loop_disk import NoDisk
 from p2pfs.base import linux
@@ -116,6 +117,12 @@ class SlowDisk(Started):
         self._cleanup.callback(os.close, os.open(self._device, os.O_RDONLY))
         _run("losetup", "--detach", self._device)  # takes effect when the device is neither open nor mounted
 
+    def _is_unused(self) -> bool:
+        with contextlib.suppress(OSError):
+            os.close(os.open(self._device, os.O_RDONLY | os.O_EXCL))
+            return True
+        return False
+
     def _mount(self) -> None:
         _run("mount", "-t", self._file_system, "-o", _MOUNT_OPTIONS[self._file_system], self._device, str(self.path))
 
@@ -176,6 +183,8 @@ class SlowDisk(Started):
     def remount(self) -> None:
         """Mount the file system again, with empty caches and with power. No process may have a file open on it."""
         _run("umount", str(self.path))
+        # A mount namespace that began meanwhile keeps the failed file system alive, and `mount` would take that again.
+        wait_until(self._is_unused, COMMAND_TIMEOUT_S, f"no other mount namespace has {self._device}")
         self._command("on")
         _run("blockdev", "--flushbufs", self._device)
         self._mount()
