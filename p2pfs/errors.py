@@ -19,6 +19,12 @@ class P2pfsError(Exception):
     is_fatal = False
     is_retryable = False
 
+    def without_traceback(self) -> P2pfsError:
+        """Return a copy to keep. The original would form a cycle with its keeper, and hold all callers' locals."""
+        copy = type(self).__new__(type(self), *self.args)
+        vars(copy).update(vars(self))
+        return copy
+
 
 class InternalError(P2pfsError):
     """A bug in p2pfs. The log of the process that hit it has the traceback."""

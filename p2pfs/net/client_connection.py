@@ -228,7 +228,7 @@ class ResponseStream(Iterator[bytes]):
         try:
             read(*args)
         except BaseException as error:
-            self._error = error
+            self._error = error.without_traceback() if isinstance(error, errors.P2pfsError) else error
             self._connection.is_streaming = False
             _mark_if_fatal(self._connection, error)
             # Any error during a streaming request leaves the connection out of sync.

@@ -54,7 +54,7 @@ class ResponseStream[Row, End](Iterator[Row]):
                 self._end.append(stop.value)
             raise StopIteration from None
         except errors.P2pfsError as error:
-            self._error = error
+            self._error = error.without_traceback()
             raise
 
     @property

@@ -62,13 +62,22 @@ def test_slow_senders_of_a_selection(files: Files) -> None:
     assert http_request(url.geturl(), "POST", form + b" ", **FORM).status == 413
 
 
-def test_pages_of_a_directory(files: Files) -> None:
+@pytest.mark.parametrize("is_slow", [False, True], ids=["fast", "slow"])
+def test_pages_of_a_directory(files: Files, is_slow: bool) -> None:
     """Its blocks are cached, so nothing else runs while a page is made."""
     folder = "/".join(["é" * 100] * 2)
     cid = files.put("large/", tar_of({f"{folder}/{it:0245}": b"" for it in range(html_pages.ROWS_PER_PAGE)}))["cid"]
     url = files.url.replace("api/v1/", f"ipfs/{cid}/{quote(folder)}/")
-    with ThreadPoolExecutor(150) as threads, bounded(files):
-        assert set(threads.map(lambda _: http_request(url).status, range(150))) - {503} == {200}
+
+    def visit(_: int) -> int:
+        if not is_slow:
+            return http_request(url).status
+        stack.callback((visitor := connect_slowly(urlsplit(url).port)).close)
+        visitor.request("GET", urlsplit(url).path)
+        return visitor.getresponse().status
+
+    with contextlib.ExitStack() as stack, ThreadPoolExecutor(150) as threads, bounded(files):
+        assert set(threads.map(visit, range(150))) - {503} == {200}
 
 
 def test_pages_of_a_share_link_for_the_command_line(files: Files) -> None:
