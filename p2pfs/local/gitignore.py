@@ -19,6 +19,8 @@ from p2pfs import errors
 PARENT_GROUP = "ps_d"
 """The group in pathspec's regular expressions that is set when a parent directory matched."""
 _DOT = re.compile(r"^(!?)(?:\./+)+")
+_STARS = re.compile(r"(\\.)|(\*\*)\*+")
+"""A longer run means two to git. In a regular expression, each star would multiply the time of a mismatch."""
 
 
 class Pattern(NamedTuple):
@@ -40,8 +42,9 @@ class Pattern(NamedTuple):
 def compile_pattern(line: str) -> Pattern | None:
     """Compile a line, or return None if it is blank or a comment. Raises ValueError."""
     text = line if line.endswith("\\ ") else line.rstrip()
+    plain = _DOT.sub(r"\1/", _STARS.sub(r"\1\2", unicodedata.normalize("NFC", text)))
     try:
-        pattern = GitIgnoreSpecPattern(_DOT.sub(r"\1/", unicodedata.normalize("NFC", text)).removesuffix("/"))
+        pattern = GitIgnoreSpecPattern(plain.removesuffix("/"))
     except re.error as error:  # a range such as [z-a]
         raise ValueError(str(error)) from None
     if pattern.regex is None or pattern.include is None:

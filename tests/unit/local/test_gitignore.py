@@ -14,7 +14,7 @@ from p2pfs.local.pattern_check import PatternCheck
 from p2pfs.local.tree_walk import IGNORE_FILE, scan
 
 NAMES = ["a", "b", "ab", "a.c", "b.c", "build", "x y", "[z]", "é"]
-PARTS = ["a", "b", "*", "*.c", "**", "a*", "?.c", "build", "[ab]", "x y", "\\[z]", "é", "!a", "#x"]
+PARTS = ["a", "b", "*", "*.c", "**", "***", "a*", "a***", "?.c", "build", "[ab]", "x y", "\\[z]", "é", "!a", "#x"]
 
 
 def random_patterns(rng: random.Random) -> list[str]:
