@@ -170,7 +170,7 @@ def read_file(path: str | os.PathLike[str], max_bytes: int) -> bytes | None:
     """Return the first `max_bytes` of a file, or None if there is no such file. Raises OSError."""
     try:
         with open(path, "rb") as file:
-            return file.read(max_bytes)
+            return file.read(min(max_bytes, os.fstat(file.fileno()).st_size))  # `read` allocates all that it may get
     except (FileNotFoundError, NotADirectoryError):
         return None
 
