@@ -112,55 +112,48 @@ class Run:
 
     # --- the work that is interrupted; the result says whether it has changed a disk -------------------
 
-    def _begin_gc(self, machine: Machine) -> Callable[[], bool]:
-        garbage = self._make_garbage(machine, 300_000)
-        return self._collect_until(machine, lambda: not garbage <= _blocks(*_folders(machine)))
-
-    def _begin_compaction(self, machine: Machine) -> Callable[[], bool]:
-        """Enough garbage joins the records of the writers for some pack to be cut."""
-        def has_shrunk() -> bool:
-            before = dict(sizes)
-            sizes.clear()
-            sizes.update(it for folder in folders for it in pack_sizes(folder).items())
-            return any(sizes.get(pack, 0) < size for pack, size in before.items())
-
-        folders, sizes = _folders(machine), dict[Path, int]()
-        with self._writing():
-            self._await_writes(2)
-        shares = math.ceil(len(self.machines.all) * len(folders) / self._replicas)
-        self._make_garbage(machine, shares * GARBAGE_PER_DISK_BYTES)
-        return self._collect_until(machine, has_shrunk)
-
-    def _make_garbage(self, machine: Machine, size: int) -> set[tuple[Path, str]]:
-        """Store and remove a directory of small files, and return its blocks on the machine."""
-        others = _blocks(*_folders(machine))
-        with machine.client() as client, small_files(self._chance.randbytes(size)) as source:
-            client.store(source, name="garbage")
-            garbage = _blocks(*_folders(machine)) - others
-            client.remove("garbage")
-        time.sleep(GC_GRACE_S)
-        return garbage
-
-    def _collect_until(self, machine: Machine, has_begun: Callable[[], bool]) -> Callable[[], bool]:
-        """One collection may spare most of the garbage: an open upload or a move between disks protects it."""
+    def _begin_gc(self, machine: Machine, size: int = 300_000) -> Callable[[], bool]:
+        """The garbage is a directory of its own, so that its removal can be seen while others write."""
         def collect(client: Client) -> None:
             while not is_seen.is_set():  # a look at the disks from this thread could keep them busy after the cut
                 client.gc()
                 is_seen.wait(0.5)
 
-        def look() -> bool:
-            if has_begun():
+        def has_begun() -> bool:
+            if not is_seen.is_set() and not garbage <= _blocks(*folders):
                 is_seen.set()
             return is_seen.is_set()
 
         is_seen = threading.Event()
+        others = _blocks(*(folders := machine.listed or [machine.node.data_dir]))
+        with machine.client() as client, small_files(self._chance.randbytes(size)) as source:
+            client.store(source, name="garbage")
+            garbage = _blocks(*folders) - others
+            client.remove("garbage")
+        time.sleep(GC_GRACE_S)
         self._pool.submit(_ask, machine, collect)
-        return look
+        return has_begun
+
+    def _begin_compaction(self, machine: Machine) -> Callable[[], bool]:
+        """Enough garbage joins the records of the writers for some pack to be cut."""
+        def has_shrunk() -> bool:
+            has_collected()  # which ends the collections: a pack is compacted only once it loses no more blocks
+            before = dict(sizes)
+            sizes.clear()
+            sizes.update(it for folder in folders for it in pack_sizes(folder).items())
+            return any(sizes.get(pack, 0) < size for pack, size in before.items())
+
+        folders, sizes = machine.listed or [machine.node.data_dir], dict[Path, int]()
+        with self._writing():
+            self._await_writes(2)
+        shares = math.ceil(len(self.machines.all) * len(folders) / self._replicas)
+        has_collected = self._begin_gc(machine, shares * GARBAGE_PER_DISK_BYTES)
+        return has_shrunk
 
     def _begin_repair(self, machine: Machine) -> Callable[[], bool]:
         """One disk loses half of its blocks."""
         self._await_healthy()
-        folder = self._chance.choice(_folders(machine))
+        folder = self._chance.choice(machine.listed or [machine.node.data_dir])
         lost = sorted(block_copies(folder))[::2]
         for copy in lost:
             with contextlib.suppress(FileNotFoundError):
@@ -217,10 +210,6 @@ class Run:
 def _ask(machine: Machine, call: Callable[[Client], object]) -> None:
     with machine.client() as client:
         call(client)
-
-
-def _folders(machine: Machine) -> list[Path]:
-    return machine.listed or [machine.node.data_dir]
 
 
 def _blocks(*folders: Path) -> set[tuple[Path, str]]:
