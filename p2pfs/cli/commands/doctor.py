@@ -49,7 +49,9 @@ def doctor(call: Invocation) -> int:
         return 1 if problems else 0
     if nodes:
         summary = f"{plural(len(problems), 'thing')} wrong" if problems else "nothing is wrong"
-        print(f"{summary}: {nodes[0].name} asked {plural(len(nodes), 'node')} about {CHECKS}")
+        away = sorted(it.name for it in nodes if it.state == "away")
+        asked = f"{nodes[0].name} asked {plural(len(nodes) - len(away), 'node')} about {CHECKS}"
+        print(f"{summary}: {asked}" + f"; away: {', '.join(away)}" * bool(away))
     for finding in sorted(results, key=lambda finding: not finding.is_wrong):
         _show(call, finding)
     return 1 if problems else 0

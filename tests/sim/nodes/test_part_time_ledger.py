@@ -165,6 +165,7 @@ def test_operators_see_who_is_away_and_who_votes(folder):
     assert status.majority[:5] == (3, [], 1, 1, 1)
     assert "d, e are away" in a.cli("status", code=None).out
     assert {it.node for it in findings(a.ask("facts"))}.isdisjoint("de")
+    assert "a asked 3 nodes about" in (said := a.cli("doctor", code=None).out) and "; away: d, e\n" in said
     assert {'p2pfs_members{state="away"} 2.0', 'p2pfs_members{state="dead"} 0.0'} <= {*a.ask("metrics").splitlines()}
 
 
