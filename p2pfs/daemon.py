@@ -99,7 +99,7 @@ Options:
   -o OPTION                section.key=value: override one option; may be repeated. init and join save it
   --listen=ADDR            HOST:PORT where other nodes reach this one, as -o node.listen=ADDR. Without it, init takes
                            127.0.0.1:4801, and join port 4801 of the address that this machine has towards the other
-  --part-time              this machine is often off, as -o node.always_on=no: the cluster does not depend on it
+  --part-time              this machine is often off, as -o node.always_on=no: reads and writes go on without it
   --data=DIR               directory of the node: its data, node.ini and secret
   --kit=FILE               what `p2pfs-cli recovery-kit` wrote; without it, the secret and the master keys stay lost
   --passphrase-file=FILE   file with the kit's passphrase; defaults to $P2PFS_PASSPHRASE, then to a prompt

@@ -139,8 +139,8 @@ Verbs for content:
   mount     show a directory, a bucket or everything as a read-only file system, until Ctrl-C;
             each read then has the --timeout, by default 30s
   ls        list stored names, or the entries of a directory or bucket; `ls 'photo*'` filters by pattern
-            and `ls s3://` lists the buckets. Into a pipe it prints `CID  SIZE  NAME` for each pin, or
-            with --removed `CID  SIZE  UNTIL  NAME`
+            and `ls s3://` lists the buckets. Into a pipe it prints `CID  SIZE  NAME` for each version,
+            or with --removed `CID  SIZE  UNTIL  NAME`
   diff      list what was added, removed and changed from OLD to NEW. Each is a REF, or one is a local
             path such as ./photos; exits with 0 only if they are equal
   stat      show the size, kind, dates, number of blocks and pins of a REF
