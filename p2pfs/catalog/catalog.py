@@ -291,10 +291,11 @@ class Catalog(PinSearch):
             at_ms = old.removed_ms if old.removed else ms_of(new.stamp)
             self._db.execute(_DROP_MAP, (str(stripe_map), at_ms))
 
-    def purge_dropped_maps(self, until_ms: int) -> None:
-        """Forget the stripe maps that were dropped before `until_ms`."""
+    def purge_dropped_maps(self, cids: Iterable[str], until_ms: int) -> None:
+        """Forget those of these stripe maps that were last dropped before `until_ms`."""
+        rows = [(it, until_ms) for it in cids]
         with self._transaction():
-            self._db.execute("DELETE FROM dropped_maps WHERE at_ms < ?", (until_ms,))
+            self._db.executemany("DELETE FROM dropped_maps WHERE cid = ? AND at_ms < ?", rows)
 
     def take_replaced(self) -> list[Pin]:
         """Return the last live records that merges have replaced, if that may free blocks. Any thread may call this."""

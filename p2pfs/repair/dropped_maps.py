@@ -4,9 +4,12 @@
 old map for live, and move its blocks to D. D has never seen it, and would collect them while a leaf needs them.
 """
 
+import heapq
+import itertools
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from operator import itemgetter
 
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.cluster.features import Feature
@@ -31,20 +34,18 @@ class DroppedMaps:
         """Return the next page."""
         return Maps(self._own_page(request.after))
 
-    def of_others(self) -> Iterator[CID]:
-        """Yield the maps that a live member has noted and this node has not, each once. Raises P2pfsError."""
-        seen = set[CID]()
-        for peer in self.cluster.live_peers():
-            if not Feature.DROPPED_MAPS.is_in(peer.member.version):
-                continue
-            own = map(str, _all(self._own_page))
-            next_own: str | None = ""
-            for cid in _all(partial(_page_of, peer)):  # both are sorted
-                while next_own is not None and next_own < str(cid):
-                    next_own = next(own, None)
-                if next_own != str(cid) and cid not in seen:
-                    seen.add(cid)
-                    yield cid
+    def of_others(self, examined: Callable[[list[CID]], list[CID]]) -> Iterator[CID]:
+        """Yield the maps that a live member has noted, each once. Raises P2pfsError.
+
+        Those are left out that `examined` returns for a page of this node's own notes.
+        """
+        peers = [it for it in self.cluster.live_peers() if Feature.DROPPED_MAPS.is_in(it.member.version)]
+        own = ((cid, True) for page in _pages(self._own_page) for cid in examined(page))
+        theirs = (((cid, False) for page in _pages(partial(_page_of, it)) for cid in page) for it in peers)
+        notes = heapq.merge(own, *theirs, key=lambda it: str(it[0]))  # among equal ones, the own note comes first
+        for cid, same in itertools.groupby(notes, key=itemgetter(0)):
+            if not next(same)[1]:
+                yield cid
 
     def _own_page(self, after: str) -> list[CID]:
         return self.gc_roots.dropped_maps(after, PAGE)
@@ -54,8 +55,8 @@ def _page_of(peer: PeerClient, after: str) -> list[CID]:
     return peer.call("bulk", lambda it: it.call(DROPPEDMAPS, After(after), BULK_TIMEOUT_S)).maps
 
 
-def _all(read_page: Callable[[str], list[CID]]) -> Iterator[CID]:
+def _pages(read_page: Callable[[str], list[CID]]) -> Iterator[list[CID]]:
     after = ""
     while page := read_page(after):
-        yield from page
+        yield page
         after = str(page[-1])

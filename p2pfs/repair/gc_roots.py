@@ -5,7 +5,7 @@ Ledger rows with content are presented as pins, so that the same audit, repair a
 
 import contextlib
 import json
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from operator import methodcaller
 from pathlib import Path
 from typing import NamedTuple
@@ -17,12 +17,14 @@ from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.hlc import stamp_of
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.multihash import Multihash
 from p2pfs.formats.redundancy import Coding, Redundancy, is_map_cid
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import MAX_SEQ, Row
 from p2pfs.ledger.storage.reader import DroppedContent, WriteResult
 
 ORIGIN = "ledger"
+PURGE_PAGE = 1000
 _MAP_PREFIX = "bagu"
 """How a CID with the codec of stripe maps begins."""
 
@@ -178,10 +180,18 @@ class GcRoots:
         found = {it.cid for read in (self._dropped_by_catalog, self._dropped_by_ledger) for it in read(0, after, limit)}
         return [CID.parse(it) for it in sorted(found)[:limit] if it.startswith(_MAP_PREFIX)]
 
-    def purge_dropped_maps(self, until_ms: int) -> None:
-        """Forget those of the catalog that a sweep has found to be no longer needed."""
+    def purge_dropped_maps(self, until_ms: int, marked: Callable[[Iterable[Multihash]], Container[Multihash]]) -> None:
+        """Forget those of the catalog that a sweep has found to be no longer needed.
+
+        It has not examined a map that is `marked` in its live set: the record may have lost only after the walk.
+        """
+        last = ""
         with contextlib.suppress(errors.NoSpace):  # the next sweep tries again
-            self.replicated_catalog.run(self.replicated_catalog.catalog.purge_dropped_maps, until_ms)
+            while page := self._dropped_by_catalog(0, last, PURGE_PAGE):
+                old, last = {CID.parse(it.cid).multihash: it.cid for it in page if it.at_ms < until_ms}, page[-1].cid
+                kept = marked(old)
+                gone = [cid for block, cid in old.items() if block not in kept]
+                self.replicated_catalog.run(self.replicated_catalog.catalog.purge_dropped_maps, gone, until_ms)
 
     def _dropped_by_catalog(self, since_ms: int, after: str, limit: int) -> list[DroppedContent]:
         rows = self.replicated_catalog.run(self.replicated_catalog.catalog.dropped_maps, since_ms, after, limit)

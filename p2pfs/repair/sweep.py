@@ -35,6 +35,8 @@ class Sweep:
         self._between_rounds = between_rounds
         self._has_checked_catalog = False
         self._without_orphans: set[object] = set()
+        self._examined_ms = 0
+        """The maps that were removed before this time and are not here have been read at other members."""
 
     def run(self, live_set: LiveSet, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         """Delete the garbage that is old enough, unless something blocks garbage collection, and fill in `report`."""
@@ -125,12 +127,17 @@ class Sweep:
 
     def _spare_stripes_of_others(self, live_set: LiveSet, gc_result: GcResult) -> str:
         """Like `_spare_stripes`. It comes after the sync, so the members have seen what the walk has."""
+        if not (gc_result.candidates or gc_result.deferred.blocks):
+            return ""
         try:
-            maps = self._expired_maps.needed_of_others() if gc_result.candidates else []
+            maps = self._expired_maps.needed_elsewhere(self._examined_ms)
         except errors.P2pfsError as error:
             return f"cannot read the stripes that the members have seen removed: {error}"
         live_set.retain(_tombstones(maps, live_set))
-        return self._add_new_pins(live_set) if maps else ""
+        if maps:
+            return self._add_new_pins(live_set)
+        self._examined_ms = live_set.retains_since_ms
+        return ""
 
     def _orphans(self, live_set: LiveSet, is_blocked: bool) -> list[Pin]:
         """Tombstones are lost only with their catalog or ledger, so one search after a start or a rebuild will do."""

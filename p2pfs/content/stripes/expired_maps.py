@@ -33,6 +33,7 @@ log = logging.getLogger(__name__)
 PAGE = 250
 
 Removed = Callable[[int, int], Iterable[list[Pin]]]
+OfOthers = Callable[[Callable[[list[CID]], list[CID]]], Iterable[CID]]
 LookUp = Callable[[Iterable[Multihash]], Mapping[Multihash, LiveBlock]]
 JOB_BLOCKS = 256
 
@@ -41,8 +42,7 @@ class ExpiredMaps:
     """Reads the stripe maps that are about to be collected."""
 
     def __init__(
-        self, stripes: StripeStore, removed: Removed, of_others: Callable[[], Iterable[CID]], look_up: LookUp,
-        orphans: OrphanedMaps,
+        self, stripes: StripeStore, removed: Removed, of_others: OfOthers, look_up: LookUp, orphans: OrphanedMaps
     ) -> None:
         """The functions are `GcRoots.removed`, `DroppedMaps.of_others` and `LiveSet.look_up`."""
         self._stripes, self._local = stripes, stripes.here.local
@@ -56,8 +56,7 @@ class ExpiredMaps:
         A node that `is_leaving` takes the stripes of all removed maps with it, also those within `gc_grace`.
         """
         needed: list[Pin] = []
-        for page in self._removed(0, PAGE) if self._stripes.here.has_parity else ():
-            pins = {pin.coding.map: pin._replace(cid=pin.coding.map) for pin in page if pin.coding and pin.coding.map}
+        for pins in self._removed_maps(0):
             needed += (pins[it] for it in self._local.run(self._going, list(pins), is_leaving) if self._is_needed(it))
         return needed
 
@@ -65,18 +64,41 @@ class ExpiredMaps:
         """Like `still_needed`, for the maps that have no tombstone."""
         return [it for it in self._orphans.find() if self._is_needed(it)]
 
-    def needed_of_others(self) -> list[CID]:
-        """Like `still_needed`, for the maps that only other members have seen go."""
+    def needed_elsewhere(self, since_ms: int) -> list[CID]:
+        """Like `still_needed`, for the maps that it cannot know or read.
+
+        Only other members have seen them go, or they were removed since `since_ms` and are not on this node.
+        """
+        if not self._stripes.here.has_parity:
+            return []
+        pages = ({*pins}.difference(self._local.run(self._held, pins)) for pins in self._removed_maps(since_ms))
+        of_others = self._of_others(lambda page: self._local.run(self._held, page))
         needed: list[CID] = []
-        for maps in itertools.batched(self._of_others(), PAGE) if self._stripes.here.has_parity else ():
+        for maps in itertools.batched(itertools.chain(itertools.chain.from_iterable(pages), of_others), PAGE):
             marked = self._local.run(self._look_up, [it.multihash for it in maps])
-            needed += (it for it in maps if it.multihash not in marked and self._is_needed(it))
+            needed += filter(self._is_needed, self._within_reach([it for it in maps if it.multihash not in marked]))
         return needed
+
+    def _removed_maps(self, since_ms: int) -> Iterator[dict[CID, Pin]]:
+        for page in self._removed(since_ms, PAGE) if self._stripes.here.has_parity else ():
+            yield {pin.coding.map: pin._replace(cid=pin.coding.map) for pin in page if pin.coding and pin.coding.map}
 
     def _going(self, maps: list[CID], is_leaving: bool) -> list[CID]:
         marked = self._look_up(it.multihash for it in maps)
         staying = {block for block, it in marked.items() if it.is_live or not is_leaving}
-        return [it for it in maps if it.multihash not in staying and self._stripes.here.is_indexed(it.multihash)]
+        return self._held(it for it in maps if it.multihash not in staying)
+
+    def _held(self, maps: Iterable[CID]) -> list[CID]:
+        return [it for it in maps if self._stripes.here.is_indexed(it.multihash)]
+
+    def _within_reach(self, maps: list[CID]) -> list[CID]:
+        """Leave out the maps that all reachable members have collected. An absent one must not hold up the sweep."""
+        exchange = self._stripes.exchange
+        hosts = [id for id, it in exchange.topology().hosts.items() if it.is_reachable]
+        located = exchange.ask(itertools.product(hosts, [it.multihash for it in maps]), "index")
+        if located.unresponsive:
+            raise errors.Unavailable(f"no answer from {exchange.cluster.name_of(min(located.unresponsive))}")
+        return [it for it in maps if located.copies[it.multihash]]
 
     def _is_needed(self, root: CID) -> bool:
         for _, content in stripe_map.walk(self._stripes.fetcher.branch, [root], self._skip_if_gone):

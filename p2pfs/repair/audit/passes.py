@@ -293,7 +293,7 @@ class Passes:
             trash.note_collected(self._gc_roots.replicated_catalog, self._live_set.walks.progress.since_ms)
         if not report.gc_blocker:
             self.collected_ms = self._live_set.retains_since_ms
-            self._gc_roots.purge_dropped_maps(self.collected_ms)
+            self._gc_roots.purge_dropped_maps(self.collected_ms, lambda it: self._local.run(self._live_set.look_up, it))
             self._anti_entropy.purge(self._config().cluster.tombstone_life, self._live_set.oldest_removal_ms)
         if report.has_more_garbage:
             self._schedule.walk_when_affordable(time.monotonic())

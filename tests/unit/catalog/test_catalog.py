@@ -77,7 +77,9 @@ def test_dropped_maps_are_paged_and_purged_by_age(catalog: Catalog) -> None:
     assert sorted(at_ms for _, at_ms in rows) == [2000, 3000, 4000]
     assert catalog.dropped_maps(0, "", 1) == [first] and catalog.dropped_maps(0, first[0], 9) == others
     newer = catalog.dropped_maps(3000, "", 9)
-    catalog.purge_dropped_maps(3000)
+    catalog.purge_dropped_maps([], 3000)
+    assert catalog.dropped_maps(0, "", 9) == rows
+    catalog.purge_dropped_maps(dict(rows), 3000)
     assert catalog.dropped_maps(0, "", 9) == newer == [it for it in rows if it[1] >= 3000]
 
 

@@ -49,7 +49,7 @@ class Site:
             counts=lambda: SimpleNamespace(live=1), lacks_records=lambda: False, pins=self._page, quarantined=None,
             removed_since=self._removed, is_damaged=False, bucket=lambda _: self.pins, erase_failed_write=lambda: None,
             digests=lambda: SimpleNamespace(buckets=replicated.announced_digests),
-            dropped_maps=lambda *_: [], purge_dropped_maps=lambda _: None,
+            dropped_maps=lambda *_: [],
             get_meta=(meta := {}).get, set_meta=meta.__setitem__,
         )
 
