@@ -118,14 +118,14 @@ class Fetcher:
         """Return the other members that should have a replica of a block."""
         return self._cluster.owner_peers(cid.shard, self._replicas())
 
-    def branch(self, cid: CID) -> bytes:
-        """Return a branch from the cache, or read it like `block`. A branch fetched from a peer is stored locally."""
+    def branch(self, cid: CID, keep: bool = True) -> bytes:
+        """Return a branch from the cache, or read it like `block`. With `keep`, it is cached and stored locally."""
         cached = self._branches.get(cid.multihash)
         if cached is not None:
             self._branches.move_to_end(cid.multihash)
             return cached
         with self._branch_buffers.buffer() as view:
-            if cid.is_identity:
+            if cid.is_identity or not keep:
                 return bytes(view[: self.block(cid, view)])
             try:
                 data = bytes(view[: self._local.read(cid.multihash, view)])

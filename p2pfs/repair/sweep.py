@@ -35,15 +35,15 @@ class Sweep:
         self._between_rounds = between_rounds
         self._has_checked_catalog = False
         self._without_orphans: set[object] = set()
-        self._examined_ms = 0
-        """The maps that were removed before this time and are not here have been read at other members."""
 
     def run(self, live_set: LiveSet, gc_result: GcResult, report: AuditReport, is_dry: bool) -> None:
         """Delete the garbage that is old enough, unless something blocks garbage collection, and fill in `report`."""
         assert live_set.table is not None
         blocker = self._blocker(live_set, gc_result, report)
+        # In this order, a map that reaches this node in between is examined at least once.
+        unread_of_others = "" if blocker else self._spare_stripes_of_others(live_set, gc_result)
         unread_stripes = self._spare_stripes(live_set, bool(blocker))  # also then: reads and repair need them
-        report.gc_blocker = blocker or unread_stripes or self._spare_stripes_of_others(live_set, gc_result)
+        report.gc_blocker = blocker or unread_stripes or unread_of_others
         waiting = [gc_result.too_recent, gc_result.deferred]
         if report.gc_blocker:
             waiting.append(Amount(len(gc_result.candidates), sum(info.size for _, info in gc_result.candidates)))
@@ -130,14 +130,11 @@ class Sweep:
         if not (gc_result.candidates or gc_result.deferred.blocks):
             return ""
         try:
-            maps = self._expired_maps.needed_elsewhere(self._examined_ms)
+            maps = self._expired_maps.needed_elsewhere()
         except errors.P2pfsError as error:
             return f"cannot read the stripes that the members have seen removed: {error}"
         live_set.retain(_tombstones(maps, live_set))
-        if maps:
-            return self._add_new_pins(live_set)
-        self._examined_ms = live_set.retains_since_ms
-        return ""
+        return self._add_new_pins(live_set) if maps else ""
 
     def _orphans(self, live_set: LiveSet, is_blocked: bool) -> list[Pin]:
         """Tombstones are lost only with their catalog or ledger, so one search after a start or a rebuild will do."""

@@ -11,6 +11,7 @@ import contextlib
 import itertools
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from functools import partial
 
 from p2pfs import errors
 from p2pfs.catalog.pins import Pin
@@ -56,7 +57,7 @@ class ExpiredMaps:
         A node that `is_leaving` takes the stripes of all removed maps with it, also those within `gc_grace`.
         """
         needed: list[Pin] = []
-        for pins in self._removed_maps(0):
+        for pins in self._removed_maps():
             needed += (pins[it] for it in self._local.run(self._going, list(pins), is_leaving) if self._is_needed(it))
         return needed
 
@@ -64,14 +65,11 @@ class ExpiredMaps:
         """Like `still_needed`, for the maps that have no tombstone."""
         return [it for it in self._orphans.find() if self._is_needed(it)]
 
-    def needed_elsewhere(self, since_ms: int) -> list[CID]:
-        """Like `still_needed`, for the maps that it cannot know or read.
-
-        Only other members have seen them go, or they were removed since `since_ms` and are not on this node.
-        """
+    def needed_elsewhere(self) -> list[CID]:
+        """Like `still_needed`, for the maps that only other members have, or have seen go."""
         if not self._stripes.here.has_parity:
             return []
-        pages = ({*pins}.difference(self._local.run(self._held, pins)) for pins in self._removed_maps(since_ms))
+        pages = ({*pins}.difference(self._local.run(self._held, pins)) for pins in self._removed_maps())
         of_others = self._of_others(lambda page: self._local.run(self._held, page))
         needed: list[CID] = []
         for maps in itertools.batched(itertools.chain(itertools.chain.from_iterable(pages), of_others), PAGE):
@@ -79,8 +77,8 @@ class ExpiredMaps:
             needed += filter(self._is_needed, self._within_reach([it for it in maps if it.multihash not in marked]))
         return needed
 
-    def _removed_maps(self, since_ms: int) -> Iterator[dict[CID, Pin]]:
-        for page in self._removed(since_ms, PAGE) if self._stripes.here.has_parity else ():
+    def _removed_maps(self) -> Iterator[dict[CID, Pin]]:
+        for page in self._removed(0, PAGE) if self._stripes.here.has_parity else ():
             yield {pin.coding.map: pin._replace(cid=pin.coding.map) for pin in page if pin.coding and pin.coding.map}
 
     def _going(self, maps: list[CID], is_leaving: bool) -> list[CID]:
@@ -101,7 +99,8 @@ class ExpiredMaps:
         return [it for it in maps if located.copies[it.multihash]]
 
     def _is_needed(self, root: CID) -> bool:
-        for _, content in stripe_map.walk(self._stripes.fetcher.branch, [root], self._skip_if_gone):
+        load = partial(self._stripes.fetcher.branch, keep=False)  # or the members would give each other garbage back
+        for _, content in stripe_map.walk(load, [root], self._skip_if_gone):
             live = self._local.run(self._look_up, [leaf for it in content.stripes for leaf in it.leaves])
             cut = {it.cut for it in content.stripes}
             leaves = {block: it for block, it in live.items() if it.replicas and (it.fallback or block in cut)}

@@ -30,6 +30,7 @@ from tests.sim.nodes.clusters import (
     leaves,
     promise,
     read,
+    restart,
     stop,
     store,
     stored,
@@ -76,12 +77,18 @@ def with_replaced_map(folder, is_removed=False):
     return cluster, content
 
 
-def with_deleted_object(folder):
-    """Like `with_replaced_map`, for the map of an object that had the same content."""
+def with_shared_tail(folder, name):
+    """Return the cluster, and the file whose tail exists only in the stripe of that pin or object."""
     cluster, (content, other), store_coding = with_two_tails(folder)
-    store(cluster[0], content, "s3://bkt/object")
+    store(cluster[0], content, name)
     promise(cluster, store_coding(other, cluster[1]).cid)
     until(lambda: not copies(cluster, content[LEAF_BYTES:]), "its replicas have gone as surplus", HOUR_S)
+    return cluster, content
+
+
+def with_deleted_object(folder):
+    """Like `with_replaced_map`, for the map of an object that had the same content."""
+    cluster, content = with_shared_tail(folder, "s3://bkt/object")
     cluster[0].ask("remove", "s3://bkt/object")
     filler = json.dumps({"x": "x" * 10_000})
     for number in range(50):  # more than the Raft log keeps, so that a new member never sees the object
@@ -150,10 +157,7 @@ def test_a_member_that_has_never_seen_a_map_keeps_its_blocks_while_a_leaf_needs_
 
 
 def test_so_does_one_that_has_only_a_tombstone_beyond_gc_grace(folder):
-    cluster, (content, other), store_coding = with_two_tails(folder)
-    store(cluster[0], content, "pin")
-    promise(cluster, store_coding(other, cluster[1]).cid)
-    until(lambda: not copies(cluster, content[LEAF_BYTES:]), "its replicas have gone as surplus", HOUR_S)
+    cluster, content = with_shared_tail(folder, "pin")
     with slow_repair():
         cluster[0].ask("remove", "pin")
         pass_time(25 * HOUR_S)
@@ -161,6 +165,41 @@ def test_so_does_one_that_has_only_a_tombstone_beyond_gc_grace(folder):
         pass_time(HOUR_S)
         empty_trash(new)
         assert piece in new.system.blocks
+
+
+def test_and_one_that_has_collected_on_its_own_before_it_joined(folder):
+    cluster, content = with_shared_tail(folder, "pin")
+    with slow_repair():
+        cluster[0].ask("remove", "pin")
+        pass_time(25 * HOUR_S)
+        set_seeds, cluster._set_seeds = cluster._set_seeds, lambda: None
+        give(new := cluster.add_machine(0), b"a trial")
+        gevent.sleep(60)
+        pass_time(HOUR_S)
+        empty_trash(new)
+        set_seeds()
+        restart(cluster[2])  # with the new node as a seed
+        until(lambda: all(it.ask("status").members["alive"] == 4 for it in cluster), "it has joined")
+        gevent.sleep(60)
+        piece = give_piece(cluster, new, content)
+        pass_time(HOUR_S)
+        empty_trash(new)
+        assert piece in new.system.blocks
+
+
+def test_a_member_that_reads_a_collected_map_at_another_does_not_store_it_again(folder):
+    _, (a, b, _), _ = with_garbage(folder)
+    (pin,) = (it for it in a.call(lambda: next(a.engine.gc_roots.pinned(9))) if it.name == "pin")
+    a.ask("remove", "pin")
+    gevent.sleep(90)
+    pass_time(HOUR_S)
+    empty_trash(a)
+    give(a, b"more garbage")
+    restart(a)  # which empties its cache of branches
+    gevent.sleep(90)
+    pass_time(HOUR_S)
+    empty_trash(a)
+    assert [pin.coding.map.multihash in it.system.blocks for it in (a, b)] == [False, True]
 
 
 def test_the_members_are_asked_although_a_running_write_spares_the_whole_first_round(folder):
