@@ -38,12 +38,12 @@ def test_removals_free_space_on_a_full_disk(disk, sizes):
     disk.restart()
     disk.compact()
     fill(disk.folder)
-    before = loop_disk.used(disk.folder)
     disk.delete([block for it in batches for block in it[::2]])
     for _ in range(2):
         disk.compact()
-    assert before - loop_disk.used(disk.folder) > 16 * MIB
-    disk.put(8, MIB)
+    # Not by statfs: XFS counts its guesses beyond the ends of files as used, and frees them when a write needs them.
+    for _ in range(16):
+        disk.put(1, MIB)
     disk.check()
 
 
