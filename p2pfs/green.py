@@ -557,4 +557,4 @@ def watch_children() -> None:
 
 def dump() -> str:
     """Return a readable dump of all greenlets and native threads, for SIGUSR1."""
-    return "\n".join(gevent.util.format_run_info())  # type: ignore[func-returns-value, arg-type]  # wrong in the stubs
+    return "\n".join(gevent.util.format_run_info())
