@@ -17,7 +17,7 @@ from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.catalog.pins import DIGEST_BYTES, MAX_VERSIONS, Key, Pin, partition_of, record_digest
 from p2pfs.catalog.schema import IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, SQLITE_ERRORS, catalog_error
 from p2pfs.cluster.hlc import MAX_STAMP, ms_of, stamp_of
-from p2pfs.disks.sqlite_files import transaction
+from p2pfs.disks.sqlite_files import database_uri, transaction
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.redundancy import Coding
 from p2pfs.formats.version_refs import ENDING_BYTES
@@ -394,7 +394,7 @@ def salvage(path: Path) -> Iterator[Pin]:
     """Yield the intact records of a damaged database, scanning from both ends up to the damage. Read-only."""
     for order in ("cid, name", "cid DESC, name DESC"):
         try:
-            with closing(sqlite3.connect(f"{path.absolute().as_uri()}?immutable=1", uri=True)) as db:
+            with closing(sqlite3.connect(database_uri(path, "immutable=1"), uri=True)) as db:
                 db.text_factory = lambda text: text.decode(errors="replace")
                 absent = {"coding", "notes"} - {row[1] for row in db.execute("PRAGMA table_info(pins)")}
                 columns = ", ".join("NULL" if it in absent else it for it in COLUMNS.split(", "))

@@ -12,6 +12,7 @@ import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
+from urllib.parse import quote
 
 from p2pfs import errors
 
@@ -135,3 +136,8 @@ def shrink(db: sqlite3.Connection, free_bytes: int, spare_pages: int) -> bool:
         return False
     db.execute("PRAGMA wal_checkpoint(PASSIVE)")
     return True
+
+
+def database_uri(path: os.PathLike[str], query: str) -> str:
+    """Return the URI by which SQLite opens a file. `Path.as_uri` would load an HTTP client into each node."""
+    return f"file:{quote(os.fsencode(path), safe='')}?{query}"

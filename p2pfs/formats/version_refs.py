@@ -1,8 +1,8 @@
 """Parses the REFs that name a version of a pin by a part of its CID or by a date (docs/internals/PROTOCOL.md)."""
 
-import calendar
 import re
 from typing import NamedTuple
+lazy import calendar
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID, MAX_CID_BYTES, base32_bits, base58_bytes

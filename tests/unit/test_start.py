@@ -92,4 +92,15 @@ def test_status_imports_no_other_command(tmp_path: Path) -> None:
     command = [sys.executable, "-X", "importtime", ROOT / "bin/p2pfs-cli", f"--node={tmp_path}/none", "status"]
     imported = set(subprocess.run(command, capture_output=True, text=True, check=False).stderr.split())
     assert "p2pfs.admin.status_verbs" in imported
-    assert not imported & {"p2pfs.cli.commands.upload", "p2pfs.formats.ipld.dag", "dataclasses", "ssl"}
+    assert not imported & {"p2pfs.cli.commands.upload", "p2pfs.formats.ipld.dag", "calendar", "dataclasses", "ssl"}
+
+
+def test_the_ledger_opens_at_any_path_without_an_http_client(tmp_path: Path) -> None:
+    path = tmp_path / os.fsdecode(b"a b?mode=ro#%41 \xe9")
+    code = (
+        "import sys, pathlib; from p2pfs.ledger.storage.ledger_schema import connect\n"
+        "connect(pathlib.Path(sys.argv[1]), may_create=True).execute('CREATE TABLE t (a)')\n"
+        "print('http.client' in sys.modules)"
+    )
+    assert subprocess.check_output([sys.executable, "-c", code, path], cwd=ROOT, text=True) == "False\n"
+    assert list(tmp_path.iterdir()) == [path]

@@ -13,6 +13,7 @@ import xxhash
 from p2pfs import errors
 from p2pfs.catalog.schema import is_damage
 from p2pfs.disks.migrate.databases import add_ledger_checksums
+from p2pfs.disks.sqlite_files import database_uri
 from p2pfs.ledger.storage import ledger_dump
 from p2pfs.ledger.storage.ledger_dump import DIGEST_MASK
 
@@ -106,7 +107,7 @@ def new_id() -> str:
 
 def connect(path: Path, may_create: bool = False) -> sqlite3.Connection:
     """Open a connection in autocommit mode. Raises NoSpace."""
-    uri = f"{path.absolute().as_uri()}?mode={'rwc' if may_create else 'rw'}"
+    uri = database_uri(path, "mode=rwc" if may_create else "mode=rw")
     with translated_errors(path):
         return sqlite3.connect(uri, timeout=10.0, isolation_level=None, check_same_thread=False, uri=True)
 
