@@ -97,6 +97,6 @@ def in_original_order(replicated_catalog: ReplicatedCatalog, restored: Iterable[
     return sorted(versions.values(), key=_creation_order)
 
 
-def _creation_order(pin: Pin) -> tuple[int, int]:
-    """Sort by creation time. Within the same second, the stamp decides."""
-    return pin.created, pin.stamp
+def _creation_order(pin: Pin) -> tuple[int, bool, int]:
+    """Sort by creation time. Within a second, live versions come last: a tombstone's stamp is that of its removal."""
+    return pin.created, not pin.removed, pin.stamp

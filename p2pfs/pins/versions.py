@@ -84,11 +84,16 @@ class Versions:
         )
 
     def creation_time(self, name: str) -> int:
-        """Return the current time, but later than the previous version (of the same second, or a slightly fast clock).
+        """Return the current time, but never one before the previous version's, since `restore` orders them by it.
+
+        Each version gets a second of its own, until that runs MAX_CLOCK_SKEW_S ahead. A date that no such run on a
+        slightly fast clock explains is not followed.
         """
         now = self.clock.stamp_ms() // 1000
         last = self.catalog.run(self.catalog.catalog.find_name, name)
-        return now if last is None or last.created >= now + MAX_CLOCK_SKEW_S else max(now, last.created + 1)
+        if last is None or last.created > now + 2 * MAX_CLOCK_SKEW_S:
+            return now
+        return max(now, last.created, min(last.created + 1, now + MAX_CLOCK_SKEW_S))
 
     def newest(self, name: str) -> Pin | None:
         """Return the newest version of a name that this node knows."""

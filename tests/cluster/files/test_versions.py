@@ -69,6 +69,20 @@ def test_restored_version_does_not_supersede_newer_one(client: Client) -> None:
     assert len(list(client.versions("c"))) == 2
 
 
+def test_versions_stored_in_a_burst_keep_their_order(client: Client) -> None:
+    cids = store(client, "burst", *map(str, range(100)))
+    dates = [it.created for it in client.versions("burst")]
+    assert dates == sorted(dates, reverse=True) and dates[0] <= time.time() + 60
+    client.remove("burst", keep_last=1)
+    for cid in (cids[-2], cids[50]):
+        client.restore(cid)
+        assert text(client, "burst") == "99"
+    client.remove("burst")
+    for _ in range(3):
+        client.restore("burst")
+        assert text(client, "burst") == "99"
+
+
 def test_remove_with_retention_options(client: Client) -> None:
     cids = store(client, "d", "d1", "d2", "d3", "d4")
     assert client.remove("d", older_than_s=3600) == []
