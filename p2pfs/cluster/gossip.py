@@ -367,10 +367,11 @@ class MemberChangeLog:
             self._window_start = now
             self._lines.clear()
         self._lines[member.id] += 1
-        level = logging.WARNING if change.new == "dead" else logging.INFO
+        state = "away" if change.new == "dead" and member.is_part_time else change.new
+        level = logging.WARNING if state == "dead" else logging.INFO
         log.log(
             level if self._lines[member.id] <= MAX_LINES_PER_MINUTE else logging.DEBUG,
-            "member %s is %s", member.name, change.new,
+            "member %s is %s", member.name, state,
             extra={"id": member.id, "before": change.old, "address": ",".join(member.addresses)},
         )
 

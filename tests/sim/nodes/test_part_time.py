@@ -30,6 +30,7 @@ from tests.sim.nodes.clusters import (
     store_files,
     stored,
     survival,
+    watch_log,
 )
 
 POLICIES = pytest.mark.parametrize("parity", ["off", "2+1"])
@@ -60,10 +61,11 @@ def test_a_night_is_healthy_and_moves_no_stored_block(folder, parity):
     files = store_some(servers[0])
     cluster.settle()
     assert len(copies(cluster, desks)) > 2 * len(files), "they hold leaves too"
-    moves = Moves()
+    moves, log = Moves(), watch_log(servers[0])
     kill(cluster, *desks)
     pass_time(14 * HOUR_S)
     await_healthy(*servers)
+    assert "info member d is away" in log and not [it for it in log if it.startswith("warning member")]
     assert all(read(servers[1], cid) == content for cid, content in files.items())
     assert not servers[0].ask("status").left_bytes
     boot(*desks)
