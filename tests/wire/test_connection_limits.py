@@ -148,7 +148,7 @@ def test_rate_limited_client_retries(
         with pytest.raises(errors.DeadlinePassed), pool.connection(Deadline(0.3)):
             pass
         monkeypatch.setattr(deadline_module, "IDLE_TIMEOUT_S", 0.3)
-        with pytest.raises(errors.Unreachable, match="no node answers"), pool.connection(Deadline(None)):
+        with pytest.raises(errors.Unreachable, match=r"no node answers.*several"), pool.connection(Deadline(None)):
             pass
 
 

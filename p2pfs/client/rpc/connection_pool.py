@@ -369,7 +369,9 @@ class Pool:
     def _advice(self, error: errors.Unreachable) -> str:
         if isinstance(error.__cause__, PermissionError):
             return "this user may not open it: join the group that it belongs to (ls -l), or run as the node's user"
-        if self.is_local and "/" not in self.address:
+        if not self.is_local:
+            return "check that it runs and can be reached, or name several nodes: P2PFS_NODE=HOST:PORT,HOST:PORT"
+        if "/" not in self.address:
             return "a control socket is named by its path, and a node on another machine is HOST:PORT"
         return "start one with `p2pfs-node -c FILE`, or name another with P2PFS_NODE=HOST:PORT and P2PFS_TLS_DIR"
 
