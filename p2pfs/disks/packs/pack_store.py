@@ -30,7 +30,7 @@ ROUND_S = 20.0
 RETRY_S = 60.0
 """The pause after the compaction of a pack has failed."""
 CLOSE_S = 2.0
-"""How long a stop settles removals. The next start reads the packs that are left."""
+"""How long a stop settles removals. The scrub does the rest: packs left in doubt would delay the next start."""
 
 
 class PackStore:
@@ -84,9 +84,8 @@ class PackStore:
         until = time.monotonic() + CLOSE_S
         for pack in self.removals.packs():
             if time.monotonic() > until:
-                self._index.doubt(pack)
-            else:
-                self.removals.settle(pack)
+                break
+            self.removals.settle(pack)
 
     def stop(self) -> None:
         """Interrupt a rebuild of the index. The next start goes on with it."""

@@ -5,10 +5,10 @@ import os
 import pytest
 
 from p2pfs.disks.datadir import Packing
-from p2pfs.disks.packs import appender, pack_check, pack_format, pack_table
+from p2pfs.disks.packs import appender, pack_check, pack_format, pack_store, pack_table
 from p2pfs.disks.packs.pack_folder import PackFolder, shard_of_pack
 from p2pfs.disks.packs.records import Records
-from tests.unit.disks.packs.large_disk import LARGE, large_disk, overwrite, settle
+from tests.unit.disks.packs.large_disk import LARGE, allocated_bytes, large_disk, overwrite, settle
 
 
 @pytest.fixture
@@ -61,6 +61,20 @@ def test_a_lost_index_is_rebuilt_from_the_tables(disk, scans):
     disk.restart("index")
     assert not scans and disk.store.index.among(blocks) == set(disk.blocks)
     assert disk.store.index.packs.states == states
+    disk.check()
+
+
+def test_a_stop_during_a_collection_does_not_delay_the_start(disk, scans, monkeypatch):
+    blocks = disk.put(8, LARGE)
+    disk.restart()
+    full_bytes = allocated_bytes(disk)
+    disk.delete(blocks[:1])
+    monkeypatch.setattr(pack_store, "CLOSE_S", -1.0)
+    disk.store.close()
+    disk.open()
+    assert not scans and table_of(disk) is None
+    disk.check()
+    assert not disk.scrub() and table_of(disk) and allocated_bytes(disk) < full_bytes - LARGE // 2
     disk.check()
 
 
