@@ -111,11 +111,14 @@ def fill_packs(data_dir: Path, node_id: str, paths: list[str], objects: Iterator
     value = functools.cache(lambda size: Object("", 0, 1, 1, "CID", size, 1, 2, "3+1", etag="0" * 32).value())
     with (
         mock.patch.object(block_index, "MAX_PENDING", 250_000),  # each flush rewrites most pages of the index
-        contextlib.closing(DiskSet(str(data_dir), DiskStore(data_dir), node_id)) as disks,
+        contextlib.closing(DiskStore(data_dir)) as own,
+        contextlib.closing(DiskSet(str(data_dir), own, node_id)) as disks,
     ):
         disks.configure(paths, timeout_s=600)
         stores = [[it.store for it in disks.ranked(shard)[:2] if it.store] for shard in range(SHARDS)]
         _add_rows(data_dir, rows())
+        for store in set(itertools.chain(*stores)):  # a running node stamps its full packs as it goes
+            sum(store.packs.maintain(is_nearly_full=False))
     for path in data_dir.glob("index/live.sqlite*"):
         path.unlink()
 
