@@ -212,6 +212,13 @@ class CatalogReader:
             return None
         return next(iter(self._select("name = ? AND NOT removed ORDER BY stamp DESC LIMIT 1", name)), None)
 
+    def last_created(self, name: str, until_s: int) -> int:
+        """Return the latest date, up to `until_s`, of a name's newest version and its removed ones; or else 0."""
+        if not name or not _is_text(name):
+            return 0
+        removed = self._select("name = ? AND removed AND created <= ? ORDER BY created DESC LIMIT 1", name, until_s)
+        return max((it.created for it in (self.find_name(name), *removed) if it and it.created <= until_s), default=0)
+
     def find_cid(self, cid: CID) -> list[Pin]:
         """Return all live pins of a root, newest first."""
         return self._select("cid = ? AND NOT removed ORDER BY stamp DESC, name", cid.encode())

@@ -90,10 +90,8 @@ class Versions:
         slightly fast clock explains is not followed.
         """
         now = self.clock.stamp_ms() // 1000
-        last = self.catalog.run(self.catalog.catalog.find_name, name)
-        if last is None or last.created > now + 2 * MAX_CLOCK_SKEW_S:
-            return now
-        return max(now, last.created, min(last.created + 1, now + MAX_CLOCK_SKEW_S))
+        last = self.catalog.run(self.catalog.catalog.last_created, name, now + 2 * MAX_CLOCK_SKEW_S)
+        return max(now, last, min(last + 1, now + MAX_CLOCK_SKEW_S))
 
     def newest(self, name: str) -> Pin | None:
         """Return the newest version of a name that this node knows."""

@@ -61,7 +61,7 @@ def test_remove_and_restore_version_by_cid(client: Client) -> None:
 
 
 def test_restored_version_does_not_supersede_newer_one(client: Client) -> None:
-    store(client, "c", "c1")
+    store(client, "c", *"0123456789", "c1")  # their dates run ahead of the clock
     client.remove("c")
     store(client, "c", "c2")
     client.restore("c")
