@@ -13,7 +13,8 @@ from p2pfs.disks import datadir
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.blocks.io_jobs import read_small
 from p2pfs.disks.index.live_block import Proposal
-from p2pfs.disks.set import registry
+from p2pfs.disks.packs.pack_store import PackStore
+from p2pfs.disks.set import mounted_disk, registry
 from p2pfs.disks.set.disk_queue import DiskQueue
 from p2pfs.disks.set.registry import LIST_FILE, MARKER_FILES
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
@@ -263,6 +264,21 @@ def test_a_disk_that_hangs_at_the_start_holds_up_no_other(start, monkeypatch):
     finally:
         resume.set()
     wait_until(lambda: machine.disks.check() or machine.states() == ["ok", "ok"], 30, "both disks are open")
+
+
+def test_a_disk_that_takes_long_to_index_is_not_called_unresponsive(start, monkeypatch):
+    machine = start(1)
+    aside, resume, await_index = machine.pull(machine.paths[0]), threading.Event(), PackStore.await_index
+    machine.check()
+    monkeypatch.setattr(mounted_disk, "HUNG_S", 0.0)
+    monkeypatch.setattr(PackStore, "await_index", lambda it: resume.wait(60) and await_index(it))
+    aside.rename(machine.paths[0])
+    try:
+        wait_until(lambda: machine.disks.check() or machine.states() == ["stalled"], 30, "its time is up")
+        assert "index" in reasons(machine) and "not responded" not in reasons(machine)
+    finally:
+        resume.set()
+    wait_until(lambda: machine.disks.check() or machine.states() == ["ok"], 30, "it is open")
 
 
 def test_a_drained_disk_that_got_a_late_write_cannot_be_forgotten(start):
