@@ -1,4 +1,4 @@
-"""Fills data directories directly with many blocks or pins. Blocks are not synced, since they serve only one run."""
+"""Fills the data directories of stopped nodes directly with many blocks, pins or objects."""
 
 import collections
 import contextlib
@@ -6,7 +6,7 @@ import functools
 import itertools
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from unittest import mock
 
@@ -15,6 +15,7 @@ from p2pfs.buckets.rows import OBJECT, Object
 from p2pfs.catalog.catalog import Catalog
 from p2pfs.catalog.pins import Pin
 from p2pfs.disks.blocks.disk_store import DiskStore
+from p2pfs.disks.datadir import Packing
 from p2pfs.disks.index import block_index
 from p2pfs.disks.index.block_index import MAX_RECENT
 from p2pfs.disks.layout import SHARD_FOLDERS
@@ -22,7 +23,7 @@ from p2pfs.disks.set.disk_set import DiskSet
 from p2pfs.formats.ipld.balanced import BalancedLayout, DagLink
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.import_profile import profile
-from p2pfs.formats.ipld.multihash import SHA2_256, digest_of, multihash
+from p2pfs.formats.ipld.multihash import SHA2_256, Multihash, digest_of, multihash
 from p2pfs.formats.placement import SHARDS
 from p2pfs.ledger.raft.log import LogEntry
 from p2pfs.ledger.rows import Row, RowKey
@@ -48,7 +49,20 @@ def make_folders(data_dir: Path) -> None:
         (data_dir / "blocks" / name).mkdir(parents=True, exist_ok=True)
 
 
-def file_of(blocks: int) -> tuple[CID, Iterator[tuple[CID, bytes]]]:
+def pack_blocks(data_dir: Path, blocks: Iterable[tuple[CID, bytes]]) -> None:
+    """Add small blocks to a stopped node. It would move files to packs in the background, and so spoil a figure."""
+    with contextlib.closing(DiskStore(data_dir)) as store:
+        store.packs.packing = Packing.of(str(data_dir))
+        for batch in itertools.batched(blocks, MAX_RECENT, strict=False):
+            _put(store, [(cid.multihash, memoryview(data)) for cid, data in batch])
+        sum(store.packs.maintain(is_nearly_full=False))
+
+
+def _put(store: DiskStore, blocks: list[tuple[Multihash, memoryview]]) -> None:
+    assert all(isinstance(it, int) for it in store.put_many(blocks, is_verified=True))
+
+
+def file_of(blocks: int) -> tuple[CID, list[tuple[CID, bytes]]]:
     """Return the root and all blocks, branches last, of a file with `blocks` small random leaves."""
     chosen, layout = profile(), BalancedLayout(profile())
     leaves = [os.urandom(LEAF_BYTES) for _ in range(blocks)]
@@ -57,18 +71,14 @@ def file_of(blocks: int) -> tuple[CID, Iterator[tuple[CID, bytes]]]:
                 for branch in layout.add(DagLink(name, len(data), len(data)))]
     root, rest = layout.finish()
     written = [(branch.cid, branch.data) for branch in [*branches, *rest]]
-    return root.cid, iter([*zip(names, leaves, strict=True), *written])
+    return root.cid, [*zip(names, leaves, strict=True), *written]
 
 
 def fill_blocks(data_dirs: list[Path], blocks: int, replicas: int) -> None:
     """Write and pin one file of `blocks` leaves in each data directory."""
     root, written = file_of(blocks)
     for data_dir in data_dirs:
-        make_folders(data_dir)
-    for cid, data in written:
-        for data_dir in data_dirs:
-            write_block(data_dir, cid, data)
-    for data_dir in data_dirs:
+        pack_blocks(data_dir, written)
         add_pins(data_dir, [Pin(root, "many", blocks * LEAF_BYTES, None, replicas, blocks, *times(0), "bench")])
 
 
@@ -79,13 +89,9 @@ def fill_pins(data_dir: Path, pins: int) -> None:
 
 def small_files(data_dir: Path, count: int) -> list[CID]:
     """Write `count` single-block files and return their CIDs."""
-    make_folders(data_dir)
-    roots = []
-    for _ in range(count):
-        data = os.urandom(LEAF_BYTES)
-        roots.append(CID(RAW, multihash(SHA2_256, data)))
-        write_block(data_dir, roots[-1], data)
-    return roots
+    files = {CID(RAW, multihash(SHA2_256, it)): it for it in map(os.urandom, [LEAF_BYTES] * count)}
+    pack_blocks(data_dir, files.items())
+    return list(files)
 
 
 def fill_objects(data_dir: Path, bucket: str, objects: int, key: Callable[[int], str] = key_of) -> None:
@@ -106,7 +112,7 @@ def fill_packs(data_dir: Path, node_id: str, paths: list[str], objects: Iterator
                     shares[store].append((cid.multihash, memoryview(data)))
                 yield Row(key, 0, value(len(data)).replace("CID", str(cid)))
             for store, blocks in shares.items():
-                assert all(isinstance(it, int) for it in store.put_many(blocks, is_verified=True))
+                _put(store, blocks)
 
     value = functools.cache(lambda size: Object("", 0, 1, 1, "CID", size, 1, 2, "3+1", etag="0" * 32).value())
     with (
