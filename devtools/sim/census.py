@@ -79,6 +79,10 @@ class Census:
         for child in _hashes(json.loads(self._small[map_block])["maps"]):
             yield from self.blocks_of_map(child)
 
+    def maps_of(self, leaves: Iterable[Multihash]) -> set[Multihash]:
+        """Return the blocks of all maps, live or not, that have a stripe with one of these leaves."""
+        return {stripe.map_block for leaf in leaves for stripe in self._stripes.get(leaf, ())}
+
     def survival(self, blocks: Sequence[Multihash], with_parity: bool = True) -> Losses:
         """Return what content with these blocks survives now."""
         of_drives = [1 << number for number in range(len(self.drives))]

@@ -106,10 +106,14 @@ class Checks:
         fail("ends", "blocks keep moving")
 
     def _check_collected(self, drives: list[Drive]) -> None:
+        """Stripes stay for a live leaf whose replica is on another drive, since nobody can vouch for that."""
         self._abort_uploads()
+        census, absent = self._promises.census, [it for it in self._cluster.drives if it not in drives]
         for seconds in (DAY_S + HOUR_S, *[max(SKEWS_S)] * 5):
             pass_time(seconds)
             needed = self._referenced()
+            for map_block in census.maps_of(block for it in absent for block in needed & it.blocks.keys()):
+                needed.update(census.blocks_of_map(map_block))
             garbage = [f"{short(it)} on {on.name}" for on in drives for it in on.blocks.keys() - needed]
             if not garbage:
                 return
