@@ -21,6 +21,8 @@ from p2pfs import Client
 MOVED = "p2pfs_disk_moved_bytes_total"
 GARBAGE_PER_DISK_BYTES = 4_000_000
 """Over a fifth of a pack, which large blocks may have filled."""
+BEGIN_S = 4 * TIMEOUT_S
+"""Before a compaction come a walk, the removal of thousands of blocks, and a pause. On busy cores, each is slow."""
 SYSTEM_DISK = "lost system disk"
 """The machine loses power, and its `data_dir` does not come back."""
 
@@ -78,7 +80,7 @@ class Run:
         has_begun = begin(machine) if begin else None
         with self._writing(is_slow=bool(begin)) as full_speed:
             if has_begun:
-                wait_until(has_begun, TIMEOUT_S, f"the {work} begins")
+                wait_until(has_begun, BEGIN_S, f"the {work} begins")
                 full_speed.set()
             else:
                 self._await_writes(chance.randint(1, 3))
