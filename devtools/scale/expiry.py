@@ -44,6 +44,8 @@ def lifecycle(folder: Path, objects: int) -> Iterator[ScaleRow]:
         wait_until(lambda: left() < objects, 60, "the rule is applied")
         yield ScaleRow("lifecycle: speed of other PUTs meanwhile", objects, alone_s / put_s(), "times")
         count, cpu_s = left(), node.cpu_s()
+        if not count:  # a small bucket is empty before the writer is done
+            return
         while left():
             time.sleep(1)
         yield ScaleRow("lifecycle: expired for each CPU second", objects, count / (node.cpu_s() - cpu_s), "objects")
