@@ -41,7 +41,6 @@ def test_removals_free_space_on_a_full_disk(disk, sizes):
     disk.delete([block for it in batches for block in it[::2]])
     for _ in range(2):
         disk.compact()
-    # Not by statfs: XFS counts its guesses beyond the ends of files as used, and frees them when a write needs them.
     for _ in range(16):
         disk.put(1, MIB)
     disk.check()
@@ -53,6 +52,13 @@ def test_no_preallocated_space_is_left(disk, how, monkeypatch):
     disk.put(2, LARGE)
     disk.restart(how)
     assert allocated_bytes(disk) < disk.pack_bytes + 65536
+
+
+def test_a_full_pack_takes_no_more_than_its_size(disk):
+    for _ in range(40):
+        disk.put(4, 200_000)
+    disk.restart()
+    assert allocated_bytes(disk) < disk.pack_bytes + MIB
 
 
 def test_the_scrub_keeps_the_stamp_of_a_pack_with_holes(disk):

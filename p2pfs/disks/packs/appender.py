@@ -256,6 +256,5 @@ class Appender:
                 self._index.add_hollow(pack.id, len(table))
                 if not self._index.resize(pack.id, pack.size, pack.size + len(table)):
                     self._index.doubt(pack.id)
-            if pack.allocated_bytes > pack.size:
-                self._folder.cut(pack.id, pack.size + len(table))
+            self._folder.cut(pack.id, pack.size + len(table))  # XFS also preallocates by itself, up to as much again
             self.finished.add(pack.id)
