@@ -28,7 +28,7 @@ class DataLoss(Exception):
 
 
 class Unavailable(Exception):
-    """A request got 503, or no response."""
+    """A request failed in a way that a cut explains. After the recovery, that is a loss."""
 
 
 class Content(NamedTuple):
@@ -189,7 +189,8 @@ def succeeded(response: S3Response) -> S3Response:
         return response
     if code == "InvalidAccessKeyId":
         raise DataLoss("the access key is missing")
-    raise (Unavailable if status in (200, 503, 507) else RuntimeError)(f"{status} {response.body[:500]!r}")
+    is_explained = status in (200, 503, 507) or b"damaged replicas" in response.body  # a cut disk returns EIO
+    raise (Unavailable if is_explained else RuntimeError)(f"{status} {response.body[:500]!r}")
 
 
 @contextlib.contextmanager
