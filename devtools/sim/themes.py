@@ -105,7 +105,7 @@ THEMES = (
           {"recode": 2, "overtake": 3, "collect": 1}, [(4, {"hurry": 1})], 0, 0.5, ((0, 0),), ("", "audit")),
     Theme("garbage", _ONE_MACHINE | dict.fromkeys(_THREE, 3),
           {"store": 6, "collect": 4, "remove": 4, "put": 2, "delete": 2, "restore": 1, "store_weakly": 2, "rename": 3,
-           "snapshot": 2, "empty_trash": 2},
+           "snapshot": 2, "empty_trash": 2, "revive": 1},
           [(3, {"wait_a_day": 1}), (2, {"partition": 3, "suspend": 1, "pull_disk": 1, "crash": 1})], 12, 1, _RACY),
     Theme("disks", _ONE_MACHINE, _ACTIONS, [(3, _FAULTS), (3, _CHANGES | {"join": 0})], 12, 1.5),
     Theme("members", dict.fromkeys(_THREE, 2) | {Layout((0, 0, 0, 0), 2, 1): 1},

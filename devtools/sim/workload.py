@@ -14,7 +14,7 @@ import gevent
 from devtools.harness.key_clients import BUCKETS, KeyClients
 from devtools.harness.s3 import S3Response
 from devtools.sim.census import Losses
-from devtools.sim.cluster import Cluster
+from devtools.sim.cluster import HOUR_S, Cluster, pass_time
 from devtools.sim.gate import Gate
 from devtools.sim.machines import Machine
 from devtools.sim.promises import Promise
@@ -177,6 +177,15 @@ class Workload:
                     other = rng.randbytes(LEAF_BYTES)
                     self.store(machine, rng.choice([leaf + other, other + leaf, other + leaf]), **self._policy())
                 gevent.sleep(rng.uniform(0, 5))
+
+    def _revive(self, machine: Machine) -> None:
+        """Let content become garbage, stop a node just before it collects that, and meanwhile store it again."""
+        content = self._rng.randbytes(self._rng.choice([900, LEAF_BYTES]))
+        self.remove(machine, self.store(machine, content))
+        with Gate(machine.engine.audit.remover, "collect") as gate:
+            pass_time(25 * HOUR_S)
+            if gate.is_reached_within(5):
+                self.store(machine, content)
 
     def _remove(self, machine: Machine) -> None:
         if name := self._pick(self.items, is_object=False):
