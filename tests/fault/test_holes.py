@@ -9,6 +9,7 @@ import pytest
 from devtools.harness import loop_disk
 from devtools.harness.slow_disk import SlowDisk
 from p2pfs.base import linux
+from p2pfs.disks.datadir import Packing
 from p2pfs.disks.packs import appender
 from tests.contract.deletion import delete
 from tests.fault.small_disk import fill
@@ -54,10 +55,12 @@ def test_no_preallocated_space_is_left(disk, how, monkeypatch):
     assert allocated_bytes(disk) < disk.pack_bytes + 65536
 
 
-def test_a_full_pack_takes_no_more_than_its_size(disk):
+@pytest.mark.parametrize(("packing", "sizes"), [(Packing.ALL, (4, 200_000)), (Packing.SMALL, (16, 50_000))])
+def test_a_full_pack_takes_no_more_than_its_size(disk, packing, sizes):
+    disk.store.packs.packing = packing
     for _ in range(40):
-        disk.put(4, 200_000)
-    disk.restart()
+        disk.put(*sizes)
+    disk.store.close()
     assert allocated_bytes(disk) < disk.pack_bytes + MIB
 
 

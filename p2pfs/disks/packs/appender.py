@@ -246,15 +246,16 @@ class Appender:
         self._folder.preallocate(pack.id, pack.size, pack.allocated_bytes - pack.size)
 
     def _close(self, pack: _OpenPack) -> None:
-        """Give a pack its table. Without one, it only takes longer to index."""
-        self._open = None
+        """Trim a pack, and give it its table if the format has those. Without one, it only takes longer to index."""
+        self._open, has_table = None, self.packing >= Packing.ALL
         with contextlib.suppress(OSError):
-            if self.packing < Packing.ALL or not self._is_unchanged(pack):
+            if not self._is_unchanged(pack):
                 return
-            if table := pack_table.encode(pack.id, pack.size, pack.entries, pack.removed):
+            if table := pack_table.encode(pack.id, pack.size, pack.entries, pack.removed) if has_table else b"":
                 self._folder.append(pack.id, pack.size, [Write(pack.size, [(pack.size, memoryview(table))])])
                 self._index.add_hollow(pack.id, len(table))
                 if not self._index.resize(pack.id, pack.size, pack.size + len(table)):
                     self._index.doubt(pack.id)
             self._folder.cut(pack.id, pack.size + len(table))  # XFS also preallocates by itself, up to as much again
-            self.finished.add(pack.id)
+            if has_table:
+                self.finished.add(pack.id)
