@@ -49,6 +49,7 @@ class DiskStore:
     def __init__(
         self, data_dir: str | os.PathLike[str], max_size: int | None = None, reserve_free: int = 0,
         is_direct: bool = True, index_path: str | None = None, is_read_only: bool = False, scratch: str | None = None,
+        on_indexing: Callable[[bool], None] = lambda goes_on: None,
     ) -> None:
         """Open or create the store. Sizes are in bytes, and a `max_size` of None is unlimited.
 
@@ -77,7 +78,7 @@ class DiskStore:
             self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index, self._mount_check)
             self.packs = PackStore(self._data_dir, self.index, Host(
                 is_read_only, lambda: self.is_mounted, self._locks.lock_blocks, self._on_record_gone,
-                self._quarantine.save, self._quarantine.move, self._quarantine.note_damage,
+                self._quarantine.save, self._quarantine.move, self._quarantine.note_damage, on_indexing,
             ), is_for_large=index_path is not None, is_direct=is_direct)
             self._listing = Listing(self._blocks, self.index, self._locks, self.packs)
             self._path = self._listing.path

@@ -96,8 +96,15 @@ class PackStore:
         if self._indexed_at_drops != self._index.drops:
             with self._rebuilding:
                 if self._indexed_at_drops != self._index.drops:
-                    self._finish(self.rebuild_index())
+                    self._index_packs()
         return self._indexed_at_drops
+
+    def _index_packs(self) -> None:
+        on_indexing = self._records.host.on_indexing
+        try:
+            self._finish(self.rebuild_index(), lambda: on_indexing(True))
+        finally:
+            on_indexing(False)
 
     def rebuild_index(self) -> Iterator[Checked]:
         """The steps of `await_index`, for a caller that has the packs to itself."""
@@ -114,8 +121,9 @@ class PackStore:
             yield from self._check.run(packs, is_alone=self._indexed_at_drops < 0)
             self._indexed_at_drops = drops
 
-    def _finish(self, steps: Iterator[Checked]) -> None:
+    def _finish(self, steps: Iterator[Checked], on_step: Callable[[], None] = lambda: None) -> None:
         for step in steps:
+            on_step()
             _report(step)
             if self._is_stopped:
                 raise errors.Interrupted("the check of the packs is cancelled: the node is stopping")

@@ -418,10 +418,10 @@ class DiskSet:
 
 
 def _unopened(disk: Disk) -> tuple[str, str]:
-    if stalled_s := disk.queue.stalled_s:
+    if disk.is_indexing:
+        return "starting", "its packs are being indexed"
+    if stalled_s := disk.stalled_s:
         return "stalled", f"it has not responded for {stalled_s:.0f} s"
-    if opening_s := disk.stalled_s:
-        return "stalled", f"it is still opening after {opening_s:.0f} s, perhaps to index its packs; see the log"
     return "starting" if disk.is_starting else "missing" if disk.is_blank else "failed", disk.fault
 
 

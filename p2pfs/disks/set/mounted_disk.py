@@ -81,6 +81,8 @@ class Disk:
         self._directory: Directory | None = None
         self._is_open_read_only = False
         self._opening_since = time.monotonic()
+        self._indexed_at = -math.inf
+        """When a running rebuild of the index last made progress."""
         self._checking = threading.Lock()
         """Serializes checks, and with them opening and closing."""
         self._calls_changed = threading.Condition()
@@ -116,6 +118,14 @@ class Disk:
     def is_starting(self) -> bool:
         """Whether the disk is being opened, and is worth waiting for."""
         return self.fault == _STARTING and not self.stalled_s
+
+    @property
+    def is_indexing(self) -> bool:
+        """Whether its packs are being indexed. That holds up all calls, but is no sign of a bad disk."""
+        return time.monotonic() - self._indexed_at < HUNG_S
+
+    def _note_indexing(self, goes_on: bool) -> None:
+        self._indexed_at = time.monotonic() if goes_on else -math.inf
 
     @property
     def is_closed(self) -> bool:
@@ -370,6 +380,7 @@ class Disk:
                 self.path, *context.limits(self), is_direct=context.is_direct,
                 index_path=os.path.join(folder, f"{id}.sqlite"), is_read_only=self._is_open_read_only,
                 scratch=os.path.join(context.data_dir, layout.TEMP, layout.TEMP_FOLDERS[0]),
+                on_indexing=self._note_indexing,
             )
             if marker := self._step(self._directory.read_marker):
                 self.store.packs.packing = marker.packing

@@ -4,6 +4,7 @@ import errno
 import os
 import shutil
 import threading
+import time
 
 import pytest
 
@@ -13,6 +14,7 @@ from p2pfs.disks import datadir
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.blocks.io_jobs import read_small
 from p2pfs.disks.index.live_block import Proposal
+from p2pfs.disks.packs.pack_check import Checked
 from p2pfs.disks.packs.pack_store import PackStore
 from p2pfs.disks.set import mounted_disk, registry
 from p2pfs.disks.set.disk_queue import DiskQueue
@@ -266,19 +268,48 @@ def test_a_disk_that_hangs_at_the_start_holds_up_no_other(start, monkeypatch):
     wait_until(lambda: machine.disks.check() or machine.states() == ["ok", "ok"], 30, "both disks are open")
 
 
-def test_a_disk_that_takes_long_to_index_is_not_called_unresponsive(start, monkeypatch):
-    machine = start(1)
-    aside, resume, await_index = machine.pull(machine.paths[0]), threading.Event(), PackStore.await_index
-    machine.check()
-    monkeypatch.setattr(mounted_disk, "HUNG_S", 0.0)
-    monkeypatch.setattr(PackStore, "await_index", lambda it: resume.wait(60) and await_index(it))
-    aside.rename(machine.paths[0])
-    try:
-        wait_until(lambda: machine.disks.check() or machine.states() == ["stalled"], 30, "its time is up")
-        assert "index" in reasons(machine) and "not responded" not in reasons(machine)
-    finally:
-        resume.set()
-    wait_until(lambda: machine.disks.check() or machine.states() == ["ok"], 30, "it is open")
+@pytest.fixture
+def slow_index(monkeypatch):
+    """Once `is_slow` is set, indexing goes on until it is cleared. It gets nowhere while `hangs` is set."""
+    def rebuild_slowly(packs):
+        while is_slow.is_set():
+            time.sleep(0.02)
+            if not hangs.is_set():
+                yield Checked(0, {}, {})
+        yield from rebuild(packs)
+
+    is_slow, hangs, rebuild = threading.Event(), threading.Event(), PackStore.rebuild_index
+    monkeypatch.setattr(PackStore, "rebuild_index", rebuild_slowly)
+    yield is_slow, hangs
+    is_slow.clear()
+
+
+@pytest.mark.parametrize("when", ["opening", "open"])
+def test_a_disk_that_is_being_indexed_is_told_from_one_that_hangs(start, slow_index, monkeypatch, when):
+    def await_state(state, reason):
+        def is_reached():
+            machine.disks.check()
+            return disk.stalled_s and any(it.state == state and reason in it.reason for it in machine.disks.statuses())
+
+        wait_until(is_reached, 30, state)
+
+    machine, (is_slow, hangs) = start(1), slow_index
+    disk = machine.disk(machine.paths[0])
+    monkeypatch.setattr(mounted_disk, "HUNG_S", 0.5)
+    is_slow.set()
+    if when == "opening":
+        aside = machine.pull(machine.paths[0])
+        machine.check()
+        aside.rename(machine.paths[0])
+    else:
+        disk.queue.timeout_s = 0.2
+        disk.store.index.drops += 1
+        disk.submit(lambda store: store.packs.await_index())
+    await_state("starting", "indexed")
+    hangs.set()
+    await_state("stalled", "not responded")
+    is_slow.clear()
+    wait_until(lambda: machine.disks.check() or machine.states() == ["ok"], 30, "it works")
 
 
 def test_a_drained_disk_that_got_a_late_write_cannot_be_forgotten(start):
