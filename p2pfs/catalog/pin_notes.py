@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from p2pfs import errors
+from p2pfs.cluster.hlc import MAX_STAMP
 from p2pfs.formats.ipld.import_profile import CHUNKERS
 from p2pfs.formats.source_notes import MAX_BYTES, SourceNotes
 
@@ -22,22 +23,26 @@ class PinNotes(NamedTuple):
     """Encoded `SourceNotes`. Those of encrypted content are encrypted too."""
     chunker: str = CHUNKERS[0]
     """The next version of its name gets the same, so that the two can share blocks."""
+    sequence: int = 0
+    """Orders the versions of a name that have the same date. It is 0 for the first."""
 
     def __str__(self) -> str:
         state = "complete" if self.is_complete else "partial"
-        state += f"+{self.chunker}" * (self.chunker != CHUNKERS[0])
+        state += f"+{self.chunker}" * (self.chunker != CHUNKERS[0]) + f"@{self.sequence}" * bool(self.sequence)
         return f"{state},{binascii.b2a_base64(self.data, newline=False).decode('ascii')}" if self.data else state
 
     @classmethod
     def parse(cls, text: object) -> PinNotes:
         """The inverse of `str`. Raises ProtocolError."""
         state, _, data = text.partition(",") if isinstance(text, str) and text.isascii() else ("", "", "")
+        state, _, sequence = state.partition("@")
         state, _, chunker = state.partition("+")
         try:
-            notes = cls(state == "complete", binascii.a2b_base64(data), chunker or CHUNKERS[0])
-        except binascii.Error:
+            notes = cls(state == "complete", binascii.a2b_base64(data), chunker or CHUNKERS[0], int(sequence or 0))
+        except ValueError:
             notes = cls(True)
-        if str(notes) != text or len(notes.data) > MAX_BYTES or not _CHUNKER.fullmatch(notes.chunker):
+        is_in_range = len(notes.data) <= MAX_BYTES and 0 <= notes.sequence <= MAX_STAMP
+        if str(notes) != text or not is_in_range or not _CHUNKER.fullmatch(notes.chunker):
             raise errors.ProtocolError(f"a catalog record's notes cannot be {ascii(text)[:60]}")
         return notes
 

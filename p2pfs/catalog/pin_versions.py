@@ -97,6 +97,6 @@ def in_original_order(replicated_catalog: ReplicatedCatalog, restored: Iterable[
     return sorted(versions.values(), key=_creation_order)
 
 
-def _creation_order(pin: Pin) -> tuple[int, bool, int]:
-    """Sort by creation time. Within a second, live versions come last: a tombstone's stamp is that of its removal."""
-    return pin.created, not pin.removed, pin.stamp
+def _creation_order(pin: Pin) -> tuple[int, int, bool, int]:
+    """Sort by creation. Without notes, live versions come last in a second: a tombstone's stamp is its removal's."""
+    return pin.created, pin.notes.sequence if pin.notes else 0, not pin.removed, pin.stamp

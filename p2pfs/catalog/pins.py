@@ -174,7 +174,7 @@ def in_batches(records: Iterable[Pin], count: int) -> Iterator[list[Pin]]:
     batch: list[Pin] = []
     size = 0
     for pin in records:
-        notes_bytes = len(pin.notes.data) + len(pin.notes.chunker) if pin.notes else 0
+        notes_bytes = len(pin.notes.data) + len(pin.notes.chunker) + len(str(pin.notes.sequence)) if pin.notes else 0
         if len(batch) == count or size + notes_bytes > BATCH_NOTES_BYTES:
             yield batch
             batch, size = [], 0

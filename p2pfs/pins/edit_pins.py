@@ -148,7 +148,7 @@ class EditHandlers:
             if self._base(request).cid != base.cid:
                 raise errors.Refused(f"{pin.name!r} got another version in the meantime; try again")
             if catalog.run(catalog.catalog.find_name, pin.name):  # a removed name comes back with its date
-                pin = pin._replace(created=self.versions.creation_time(pin.name))
+                pin = self.versions.dated(pin)
             pin = Protection(old.policy.replicas).apply(pin)._replace(
                 blocks=blocks, removed=False, origin=self.cluster.id, expires=None if pin.removed else pin.expires
             )

@@ -83,9 +83,9 @@ class Snapshots:
                 self.stripes.here.record_parity()
             upload.finish()
             pin = self.versions.new_pin(
-                root._replace(size=builder.size), builder.blocks + ingest.blocks, StoreOptions(name), None
+                root._replace(size=builder.size), builder.blocks + ingest.blocks, StoreOptions(name), None,
+                PinNotes.unscanned(builder.private.paths),
             )
-            pin = self.versions.with_notes(pin, PinNotes.unscanned(builder.private.paths))
             self.versions.commit_pins(upload, [pin], session.peer.rights, borrows=True)
             try:
                 builder.confirm_replaced(policy.replicas)

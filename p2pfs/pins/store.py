@@ -120,8 +120,8 @@ class StoreHandlers:
             return receipt
         if notes is None and options.role:  # from a gateway, so no local file's mode is lost
             notes = PinNotes.unscanned()
-        pin = self.versions.new_pin(link, ingest.blocks, options, sha256)
-        pin = self.versions.with_notes(pin, notes and notes._replace(chunker=ingest.profile.chunker))
+        notes = notes and notes._replace(chunker=ingest.profile.chunker)
+        pin = self.versions.new_pin(link, ingest.blocks, options, sha256, notes)
         session.check_awaited()
         self.versions.commit_pins(upload, [pin], rights)
         if options.keep is not None:

@@ -74,8 +74,7 @@ class BatchStoreHandlers:
         """One leaf is the same with every chunker, but the name has to keep its own for later versions."""
         last = self.versions.newest(file.name)
         notes = PinNotes(True, _PRIVATE if file.is_private else b"", chunker or (last and last.chunker) or default)
-        pin = self.versions.new_pin(link, 1, options._replace(name=file.name), hashlib.sha256(data).hexdigest())
-        return self.versions.with_notes(pin, notes)
+        return self.versions.new_pin(link, 1, options._replace(name=file.name), hashlib.sha256(data).hexdigest(), notes)
 
 
 def _parse(body: bytes) -> tuple[SmallPinOptions, dict[SmallPin, bytes]]:

@@ -75,23 +75,28 @@ class Versions:
                     f"took its pin{where}; try again, nothing is sent twice"
                 )
 
-    def new_pin(self, link: DagLink, blocks: int, options: StoreOptions, sha256: str | None) -> Pin:
+    def new_pin(
+        self, link: DagLink, blocks: int, options: StoreOptions, sha256: str | None, notes: PinNotes | None = None
+    ) -> Pin:
         """Return the pin record for a root. `commit_pins` sets its timestamp."""
-        return Pin(
+        pin = Pin(
             link.cid, options.name, link.size, sha256, replicas=options.replicas or self.config().cluster.replicas,
-            blocks=blocks, created=self.creation_time(options.name), stamp=0, origin=self.cluster.id, removed=False,
+            blocks=blocks, created=0, stamp=0, origin=self.cluster.id, removed=False,
             expires=None if options.expires_s is None else self.catalog.time_ms() + int(1000 * options.expires_s),
         )
+        return self.dated(self.with_notes(pin, notes))
 
-    def creation_time(self, name: str) -> int:
-        """Return the current time, but never one before the previous version's, since `restore` orders them by it.
+    def dated(self, pin: Pin) -> Pin:
+        """Date a version now, but after its name's other ones, since `restore` orders them by that.
 
-        Each version gets a second of its own, until that runs MAX_CLOCK_SKEW_S ahead. A date that no such run on a
-        slightly fast clock explains is not followed.
+        Each version gets a second of its own, until that runs MAX_CLOCK_SKEW_S ahead. Then they share one, and their
+        notes keep the order. A date that no such run on a slightly fast clock explains is not followed.
         """
         now = self.clock.stamp_ms() // 1000
-        last = self.catalog.run(self.catalog.catalog.last_created, name, now + 2 * MAX_CLOCK_SKEW_S)
-        return max(now, last, min(last + 1, now + MAX_CLOCK_SKEW_S))
+        last = self.catalog.run(self.catalog.catalog.last_created, pin.name, now + 2 * MAX_CLOCK_SKEW_S)
+        created = max(now, last, min(last + 1, now + MAX_CLOCK_SKEW_S))
+        sequence = self.catalog.stamp() if created == last else 0
+        return pin._replace(created=created, notes=pin.notes and pin.notes._replace(sequence=sequence))
 
     def newest(self, name: str) -> Pin | None:
         """Return the newest version of a name that this node knows."""

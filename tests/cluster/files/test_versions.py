@@ -73,6 +73,11 @@ def test_versions_stored_in_a_burst_keep_their_order(client: Client) -> None:
     cids = store(client, "burst", *map(str, range(100)))
     dates = [it.created for it in client.versions("burst")]
     assert dates == sorted(dates, reverse=True) and dates[0] <= time.time() + 60
+    for removed in ([99], [99, 98], [95, 97, 96]):
+        for call in (client.remove, client.restore):
+            for number in removed:
+                call(cids[number])
+        assert [str(it.cid) for it in client.versions("burst")] == [*map(str, reversed(cids))]
     client.remove("burst", keep_last=1)
     for cid in (cids[-2], cids[50]):
         client.restore(cid)

@@ -32,7 +32,9 @@ LASTING = st.builds(
     removed=st.booleans(),
     expires=st.none(),
     coding=st.none(),
-    notes=st.none() | st.builds(PinNotes, st.booleans(), st.binary(max_size=20), st.sampled_from(CHUNKERS)),
+    notes=st.none() | st.builds(
+        PinNotes, st.booleans(), st.binary(max_size=20), st.sampled_from(CHUNKERS), st.integers(0, 2**63 - 1)
+    ),
 )
 PINS = LASTING | st.builds(
     lambda pin, ms: pin._replace(removed=False, expires=ms), LASTING, st.integers(0, 3) | st.integers(0, 2**53 - 1)

@@ -63,7 +63,7 @@ def test_invalid_notes_are_refused(text: object) -> None:
 
 @pytest.mark.parametrize("size", [0, 393, MAX_BYTES])
 def test_the_largest_records_fit_into_messages_and_mirrors(size: int) -> None:
-    pin = PIN._replace(notes=PinNotes(False, bytes(size)))
+    pin = PIN._replace(notes=PinNotes(False, bytes(size), sequence=2**63 - 1))
     assert Pin.from_wire(wire.parse_json(pin.to_bytes(), dict)) == pin
     assert pin_of(checked(pin_row(pin))) == pin
     assert supersedes(pin, PIN), "an older version drops the field"
