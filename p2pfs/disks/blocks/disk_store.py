@@ -78,8 +78,9 @@ class DiskStore:
             self._quarantine = Quarantine(self._data_dir, self._space, self._locks, self.index, self._mount_check)
             self.packs = PackStore(self._data_dir, self.index, Host(
                 is_read_only, lambda: self.is_mounted, self._locks.lock_blocks, self._on_record_gone,
-                self._quarantine.save, self._quarantine.move, self._quarantine.note_damage, on_indexing,
+                self._quarantine.save, self._quarantine.move, self._quarantine.note_damage,
             ), is_for_large=index_path is not None, is_direct=is_direct)
+            self.packs.on_indexing = on_indexing
             self._listing = Listing(self._blocks, self.index, self._locks, self.packs)
             self._path = self._listing.path
             self._reader = BlockReader(self._listing, self._quarantine, is_direct)

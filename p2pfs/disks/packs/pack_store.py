@@ -43,6 +43,8 @@ class PackStore:
         self, root: str, index: PackIndex, host: Host, is_for_large: bool = False, is_direct: bool = False
     ) -> None:
         """If it `is_for_large`, it takes blocks of any size once `packing` allows that."""
+        self.on_indexing: Callable[[bool], None] = lambda goes_on: None
+        """Called after each step of a rebuild of the index, and at its end."""
         self._index, self._is_for_large = index, is_for_large
         self._folder = PackFolder(root, host.is_mounted, is_for_large)
         self._appender = Appender(self._folder, index, is_for_large, is_direct)
@@ -96,15 +98,11 @@ class PackStore:
         if self._indexed_at_drops != self._index.drops:
             with self._rebuilding:
                 if self._indexed_at_drops != self._index.drops:
-                    self._index_packs()
+                    try:
+                        self._finish(self.rebuild_index(), lambda: self.on_indexing(True))
+                    finally:
+                        self.on_indexing(False)
         return self._indexed_at_drops
-
-    def _index_packs(self) -> None:
-        on_indexing = self._records.host.on_indexing
-        try:
-            self._finish(self.rebuild_index(), lambda: on_indexing(True))
-        finally:
-            on_indexing(False)
 
     def rebuild_index(self) -> Iterator[Checked]:
         """The steps of `await_index`, for a caller that has the packs to itself."""

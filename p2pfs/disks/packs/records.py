@@ -51,8 +51,6 @@ class Host(NamedTuple):
     quarantine_file: Callable[[str], str] = str
     on_damage: Callable[[bool], None] = lambda is_unreadable: None
     """Called for each block that the disk has corrupted, or cannot read."""
-    on_indexing: Callable[[bool], None] = lambda goes_on: None
-    """Called after each step of a rebuild of the index, and at its end."""
 
 
 class _Damaged(Exception):

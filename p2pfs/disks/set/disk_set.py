@@ -418,7 +418,7 @@ class DiskSet:
 
 
 def _unopened(disk: Disk) -> tuple[str, str]:
-    if disk.is_indexing:
+    if disk.is_indexing and not disk.has_failed:
         return "starting", "its packs are being indexed"
     if stalled_s := disk.stalled_s:
         return "stalled", f"it has not responded for {stalled_s:.0f} s"

@@ -124,7 +124,14 @@ class Disk:
         """Whether its packs are being indexed. That holds up all calls, but is no sign of a bad disk."""
         return time.monotonic() - self._indexed_at < HUNG_S
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether it cannot be opened, or rejects writes although it is mounted writable."""
+        return self.fault not in ("", _STARTING, READ_ONLY)
+
     def _note_indexing(self, goes_on: bool) -> None:
+        if not goes_on:  # the rest of an opening gets its own time
+            self._opening_since = time.monotonic()
         self._indexed_at = time.monotonic() if goes_on else -math.inf
 
     @property
@@ -491,6 +498,7 @@ class DataDirDisk(Disk):
         super().__init__(context.data_dir, context._replace(sleep=DiskSleep()), 0.0)  # it never sleeps
         self.id, self.store, self.fault = DATA_DIR_ID, store, ""
         self.is_listed, self.is_sole = True, is_sole
+        store.packs.on_indexing = self._note_indexing
 
     @property
     def mode(self) -> str:

@@ -11,6 +11,7 @@ import pytest
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.disks import datadir
+from p2pfs.disks.blocks.crash_recovery import Recovery
 from p2pfs.disks.blocks.disk_store import DiskStore
 from p2pfs.disks.blocks.io_jobs import read_small
 from p2pfs.disks.index.live_block import Proposal
@@ -284,7 +285,7 @@ def slow_index(monkeypatch):
     is_slow.clear()
 
 
-@pytest.mark.parametrize("when", ["opening", "open"])
+@pytest.mark.parametrize("when", ["opening", "open", "data_dir"])
 def test_a_disk_that_is_being_indexed_is_told_from_one_that_hangs(start, slow_index, monkeypatch, when):
     def await_state(state, reason):
         def is_reached():
@@ -294,7 +295,8 @@ def test_a_disk_that_is_being_indexed_is_told_from_one_that_hangs(start, slow_in
         wait_until(is_reached, 30, state)
 
     machine, (is_slow, hangs) = start(1), slow_index
-    disk = machine.disk(machine.paths[0])
+    disk = machine.disks.data_dir if when == "data_dir" else machine.disk(machine.paths[0])
+    machine.disks.data_dir.is_listed = when == "data_dir"
     monkeypatch.setattr(mounted_disk, "HUNG_S", 0.5)
     is_slow.set()
     if when == "opening":
@@ -309,7 +311,34 @@ def test_a_disk_that_is_being_indexed_is_told_from_one_that_hangs(start, slow_in
     hangs.set()
     await_state("stalled", "not responded")
     is_slow.clear()
+    wait_until(lambda: machine.disks.check() or set(machine.states()) == {"ok"}, 30, "it works")
+
+
+def test_a_disk_has_time_to_open_after_a_long_indexing(start, slow_index, monkeypatch):
+    machine, (is_slow, _), states, run = start(1), slow_index, [], Recovery.run
+    disk, aside = machine.disk(machine.paths[0]), machine.pull(machine.paths[0])
+    machine.check()
+    monkeypatch.setattr(Recovery, "run", lambda it, **options: states.extend(machine.states()) or run(it, **options))
+    is_slow.set()
+    aside.rename(machine.paths[0])
+    wait_until(lambda: machine.disks.check() or disk.is_indexing, 30, "it is being indexed")
+    disk._opening_since -= mounted_disk.HUNG_S
+    is_slow.clear()
     wait_until(lambda: machine.disks.check() or machine.states() == ["ok"], 30, "it works")
+    assert states == ["starting"]
+
+
+def test_indexing_does_not_hide_a_fault(start, slow_index, monkeypatch):
+    machine, (is_slow, _) = start(1), slow_index
+    disk = machine.disk(machine.paths[0])
+    monkeypatch.setattr(disk.store, "fault", lambda: "input/output error")
+    machine.check()
+    is_slow.set()
+    disk.store.index.drops += 1
+    disk.submit(lambda store: store.packs.await_index(), is_long=True)
+    wait_until(lambda: disk.is_indexing, 30, "it is being indexed")
+    assert machine.states() == ["failed"]
+    is_slow.clear()
 
 
 def test_a_drained_disk_that_got_a_late_write_cannot_be_forgotten(start):
