@@ -99,4 +99,4 @@ def in_original_order(replicated_catalog: ReplicatedCatalog, restored: Iterable[
 
 def _creation_order(pin: Pin) -> tuple[int, int, bool, int]:
     """Sort by creation. Without notes, live versions come last in a second: a tombstone's stamp is its removal's."""
-    return pin.created, pin.notes.sequence if pin.notes else 0, not pin.removed, pin.stamp
+    return *pin.birth, not pin.removed, pin.stamp

@@ -89,6 +89,15 @@ class Pin(NamedTuple):
         return self.notes.chunker if self.notes is not None and self.notes.chunker in CHUNKERS else None
 
     @property
+    def birth(self) -> tuple[int, int]:
+        """Its place among the versions of its name, which `rm` and `restore` leave alone."""
+        return self.created, self.notes.sequence if self.notes else 0
+
+    def born(self, created: int, sequence: int) -> Pin:
+        """Return the record with another `birth`, as far as it has notes for that."""
+        return self._replace(created=created, notes=self.notes and self.notes._replace(sequence=sequence))
+
+    @property
     def removed_ms(self) -> int:
         """When a tombstone's record was removed or expired."""
         return ms_of(self.stamp) if self.expires is None else self.expires

@@ -39,12 +39,16 @@ _VERSIONS = f"""CASE
     WHEN row.cid = (SELECT cid {_SAME_NAME} ORDER BY stamp DESC LIMIT 1) THEN (SELECT count(*) {_SAME_NAME})
     ELSE 0 END"""
 """SQL for the number of versions of a name if `row` is its newest pin, or 0 if `row` is not to be listed."""
+_SEQUENCE = "ifnull(CAST(substr(notes, nullif(instr(notes, '@'), 0) + 1) AS INTEGER), 0)"
+_LAST_BORN_FIRST = f"ORDER BY created DESC, {_SEQUENCE} DESC, stamp DESC"
 _RETAINED = "FROM pins WHERE name = :name AND removed AND (stamp >= :since OR expires >= :ms)"
 _REMOVED_VERSIONS = f"""SELECT CASE
     WHEN :name != :pattern AND :name NOT GLOB :pattern THEN 0
     WHEN :name = '' THEN 1
     WHEN EXISTS (SELECT 1 FROM pins WHERE name = :name AND NOT removed) THEN 0
-    WHEN EXISTS (SELECT 1 {_RETAINED} AND (created, stamp) > (:created, :stamp)) THEN 0
+    WHEN EXISTS (
+        SELECT 1 {_RETAINED} AND created >= :created AND (created, {_SEQUENCE}, stamp) > (:created, :sequence, :stamp)
+    ) THEN 0
     ELSE (SELECT count(*) {_RETAINED}) END"""
 """Like _VERSIONS, for a name without live pins and the tombstone of its last stored version."""
 
@@ -145,7 +149,7 @@ class CatalogReader:
         if removed_since_ms is not None:
             where = "name = ? AND removed AND (stamp >= ? OR expires >= ?)"
             args = (name, stamp_of(removed_since_ms), removed_since_ms)
-            last = [] if pin else self._select(f"{where} ORDER BY created DESC, stamp DESC LIMIT 1", *args)
+            last = [] if pin else self._select(f"{where} {_LAST_BORN_FIRST} LIMIT 1", *args)
             pin = next(iter(last), None)
         if pin is None:
             return None
@@ -192,7 +196,8 @@ class CatalogReader:
         with self._errors():
             matches = [
                 (pin, self._db.execute(
-                    _REMOVED_VERSIONS, {**params, "name": pin.name, "created": pin.created, "stamp": pin.stamp}
+                    _REMOVED_VERSIONS,
+                    {**params, "name": pin.name, "created": pin.created, "sequence": pin.birth[1], "stamp": pin.stamp},
                 ).fetchone()[0])
                 for pin in page
             ]
@@ -212,12 +217,13 @@ class CatalogReader:
             return None
         return next(iter(self._select("name = ? AND NOT removed ORDER BY stamp DESC LIMIT 1", name)), None)
 
-    def last_created(self, name: str, until_s: int) -> int:
-        """Return the latest date, up to `until_s`, of a name's newest version and its removed ones; or else 0."""
+    def last_born(self, name: str, until_s: int) -> Pin | None:
+        """Return the one with the latest date, up to `until_s`, of a name's newest version and its removed ones."""
         if not name or not _is_text(name):
-            return 0
+            return None
         removed = self._select("name = ? AND removed AND created <= ? ORDER BY created DESC LIMIT 1", name, until_s)
-        return max((it.created for it in (self.find_name(name), *removed) if it and it.created <= until_s), default=0)
+        versions = (it for it in (self.find_name(name), *removed) if it and it.created <= until_s)
+        return max(versions, key=lambda it: it.created, default=None)
 
     def find_cid(self, cid: CID) -> list[Pin]:
         """Return all live pins of a root, newest first."""
@@ -501,8 +507,7 @@ class PinSearch(CatalogReader):
                 query = f"SELECT 1 FROM pins WHERE {where} LIMIT 1 OFFSET ?"
                 if self._db.execute(query, (*args, MAX_DATED_VERSIONS)).fetchone():
                     raise errors.Refused(f"{name!r} has over {MAX_DATED_VERSIONS} versions; name one by its CID")
-            order = "ORDER BY created DESC, stamp DESC LIMIT ?"
-            return self._select(f"{where} AND created <= ? {order}", *args, last_s, limit)
+            return self._select(f"{where} AND created <= ? {_LAST_BORN_FIRST} LIMIT ?", *args, last_s, limit)
 
         return select("name = ?", (name,)), select(*_snapshots_of(name))
 

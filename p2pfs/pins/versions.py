@@ -93,10 +93,12 @@ class Versions:
         notes keep the order. A date that no such run on a slightly fast clock explains is not followed.
         """
         now = self.clock.stamp_ms() // 1000
-        last = self.catalog.run(self.catalog.catalog.last_created, pin.name, now + 2 * MAX_CLOCK_SKEW_S)
-        created = max(now, last, min(last + 1, now + MAX_CLOCK_SKEW_S))
-        sequence = self.catalog.stamp() if created == last else 0
-        return pin._replace(created=created, notes=pin.notes and pin.notes._replace(sequence=sequence))
+        last = self.catalog.run(self.catalog.catalog.last_born, pin.name, now + 2 * MAX_CLOCK_SKEW_S)
+        if last is None or last.created < now:
+            return pin.born(now, 0)
+        if last.created < now + MAX_CLOCK_SKEW_S or (last.notes and not pin.notes):  # it could not note its place
+            return pin.born(last.created + 1, 0)
+        return pin.born(last.created, self.catalog.stamp())
 
     def newest(self, name: str) -> Pin | None:
         """Return the newest version of a name that this node knows."""

@@ -66,9 +66,10 @@ class PinRestorer:
                 item.outcome, item.reason = SKIPPED, str(error)
                 continue
             if (own := catalog.run(catalog.catalog.record, pin.key)) and not own.removed:
-                if own.created >= pin.created:  # otherwise the same content was stored again, which moves it up
+                theirs = own.born(*pin.birth)._replace(stamp=pin.stamp)
+                if own.birth >= theirs.birth:  # otherwise the same content was stored again, which moves it up
                     item.outcome = UNCHANGED
-                pins.append((item, own._replace(created=pin.created, stamp=pin.stamp)))
+                pins.append((item, theirs))
             elif pin.removed:
                 item.outcome, item.reason = DISCARDED, "it has expired"
             else:
@@ -94,7 +95,7 @@ class PinRestorer:
             return restored.values()
         live = {it.key: it for it in pin_versions.live(self.catalog, name)}
         # The backup knows the order of its versions, except of one that has been stored here again.
-        ours = {pin.key: pin for _, pin in entries if live.get(pin.key, pin).created <= pin.created}
+        ours = {pin.key: pin for _, pin in entries if live.get(pin.key, pin).birth <= pin.birth}
         others = collections.deque(it for it in reversed(live.values()) if it.key not in ours)
         ordered = []
         for pin in reversed(ours.values()):
@@ -113,7 +114,7 @@ class PinRestorer:
         with self.versions.publisher.publishing(pins, None) as publish:
             existing = catalog.run(lambda: [catalog.catalog.record(pin.key) for pin in pins])
             records = catalog.superseding([
-                (own._replace(created=max(own.created, pin.created)) if own and not own.removed else pin)._replace(
+                (own.born(*max(own.birth, pin.birth)) if own and not own.removed else pin)._replace(
                     stamp=catalog.stamp(), origin=self.cluster.id
                 )
                 for pin, own in zip(pins, existing, strict=True)

@@ -88,6 +88,53 @@ def test_versions_stored_in_a_burst_keep_their_order(client: Client) -> None:
         assert text(client, "burst") == "99"
 
 
+def burst(client: Client, name: str, then=lambda: None) -> list[str]:
+    """Store versions until the last three share a date, and call `then` in that same second."""
+    cids = []
+    while True:
+        cids += store(client, name, *(f"{name} {len(cids) + it}" for it in range(3)))
+        if len({it.created for it in list(client.versions(name))[:3]}) == 1:
+            now = int(time.time())
+            then()
+            if int(time.time()) == now:
+                return cids
+
+
+def test_a_version_without_notes_stays_ahead_of_a_burst(client: Client, tmp_path: Path) -> None:
+    store(client, "car source", "imported")
+    client.export_car("car source", tmp_path / "car")
+    cids = burst(client, "car", lambda: client.import_car(tmp_path / "car", name="car"))
+    for cid in (cids[0], cids[-1]):
+        client.remove(cid)
+        client.restore(cid)
+        assert text(client, "car") == "imported"
+
+
+def test_the_trash_shows_the_last_version_of_a_burst(client: Client) -> None:
+    cids = burst(client, "trash")
+    client.remove(cids[-1])
+    client.remove("trash")
+    assert [str(it.cid) for it in client.removed(pattern="trash")] == cids[-1:]
+
+
+def test_a_backup_moves_a_version_behind_a_burst(tmp_path: Path) -> None:
+    def copy() -> None:
+        source.export_buckets(tmp_path / "backup")
+        target.import_buckets(tmp_path / "backup")
+
+    with (
+        Cluster(tmp_path / "source", 1) as first, Client(first[0].control) as source,
+        Cluster(tmp_path / "target", 1) as second, Client(second[0].control) as target,
+    ):
+        store(source, "e", "again")
+        copy()
+        cids = burst(source, "e", lambda: store(source, "e", "again"))
+        copy()
+        target.remove(cids[0])
+        target.restore(cids[0])
+        assert text(target, "e") == "again"
+
+
 def test_remove_with_retention_options(client: Client) -> None:
     cids = store(client, "d", "d1", "d2", "d3", "d4")
     assert client.remove("d", older_than_s=3600) == []
