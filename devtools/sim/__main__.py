@@ -3,7 +3,7 @@
 Usage:
   sim [--first=N] [--seeds=N | --minutes=N] [--jobs=N] [--theme=NAME | --accidents] [--twice] [--without=SAFEGUARD]
   sim --seed=N [--accidents] [--without=SAFEGUARD]
-  sim --prove [--first=N] [--minutes=N] [--jobs=N] [SAFEGUARD...]
+  sim --prove [--first=N] [--jobs=N] [SAFEGUARD...]
 
 Options:
   --first=N            the first seed [default: 0]
@@ -36,6 +36,8 @@ from devtools.sim.runner import Outcome, Run, fix_hash_seed
 from devtools.sim.safeguards import SAFEGUARDS
 from devtools.sim.scenario import run_seed
 from devtools.sim.themes import THEMES, theme_of
+
+PROOF_CPU_S = 600
 
 
 class Variant(NamedTuple):
@@ -73,9 +75,14 @@ def run_seeds(seeds: Iterator[int], jobs: int, variant: Variant) -> Generator[tu
             run.close()
 
 
+def seeds_of(theme: str | None, first: int) -> Iterator[int]:
+    """Return the seeds of a theme, or all."""
+    return (it for it in itertools.count(first) if theme in (None, theme_of(it).name))
+
+
 def choose_seeds(options: dict[str, Any]) -> Iterator[int]:
     """Return the seeds that the options ask for. Their time begins now."""
-    seeds = (it for it in itertools.count(int(options["--first"])) if options["--theme"] in (None, theme_of(it).name))
+    seeds = seeds_of(options["--theme"], int(options["--first"]))
     if options["--seeds"]:
         return itertools.islice(seeds, int(options["--seeds"]))
     end = time.monotonic() + 60 * float(options["--minutes"])
@@ -98,17 +105,22 @@ def report(results: Iterable[tuple[int, Outcome]], variant: Variant) -> bool:
 
 
 def prove(name: str, options: dict[str, Any], jobs: int) -> bool:
-    """Print a row of the table. A seed counts only if a promise fails, and holds with the safeguard."""
-    begin, row = time.monotonic(), functools.partial(print, f"{name:<16}", flush=True)
+    """Print a row of the table. A seed counts only if a promise fails, and holds with the safeguard.
+
+    The limit is CPU time, so that a busy machine tries as many seeds as an idle one.
+    """
+    cpu_s, row = 0.0, functools.partial(print, f"{name:<16}", flush=True)
     if error := Run(lambda _: SAFEGUARDS[name].remove(), 0).wait().evidence:
         sys.exit(f"{name} cannot be taken out: {error}")
-    seeds = choose_seeds(options | {"--theme": SAFEGUARDS[name].theme})
+    seeds = seeds_of(SAFEGUARDS[name].theme, int(options["--first"]))
     with contextlib.closing(run_seeds(seeds, jobs, Variant(name))) as results:
         for seed, outcome in results:
-            found_s = time.monotonic() - begin
+            cpu_s += outcome.cpu_s
             if outcome.check not in ("", "ends", "logs", "error") and not start(seed, Variant()).wait().check:
-                row(f"{found_s:4.0f} s  seed {seed:<5} {outcome.check:<13} {SAFEGUARDS[name].title}")
+                row(f"{cpu_s:4.0f} s  seed {seed:<5} {outcome.check:<13} {SAFEGUARDS[name].title}")
                 return True
+            if cpu_s > PROOF_CPU_S:
+                break
     row(f"NOT FOUND{'':<23} {SAFEGUARDS[name].title}")
     return False
 
