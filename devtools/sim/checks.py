@@ -57,7 +57,7 @@ class Checks:
         for machine in absent:
             machine.stop()
         until(lambda: all(len(it.engine.cluster.away) == len(absent) for it in servers), "they count as away")
-        until(lambda: all(it.ask("status").verdict == "healthy" for it in servers), "the night is healthy")
+        until(lambda: all(it.ask("status").verdict == "healthy" for it in servers), "all are healthy", check="heals")
         self._check_service(machine := self._rng.choice(servers))
         if name := next((it for it in self._workload.items if not it.startswith("s3://")), None):
             self._workload.remove(machine, name)

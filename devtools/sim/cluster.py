@@ -39,8 +39,8 @@ def pass_time(seconds: float) -> None:
     gc.collect()
 
 
-def until[T](condition: Callable[[], T], what: str, seconds: float = 60.0) -> T:
-    """Return the condition's value once it is true. An error of p2pfs counts as false. Ends the run after `seconds`.
+def until[T](condition: Callable[[], T], what: str, seconds: float = 60.0, check: str = "ends") -> T:
+    """Return the condition's value once it is true. An error of p2pfs counts as false. Fails `check` after `seconds`.
 
     Of more than five minutes, most pass in jumps.
     """
@@ -54,7 +54,7 @@ def until[T](condition: Callable[[], T], what: str, seconds: float = 60.0) -> T:
         except errors.P2pfsError as error:
             reason = error
         gevent.sleep(POLL_S)
-    return fail("ends", f"waited in vain until {what}. {reason}")
+    return fail(check, f"waited in vain until {what}. {reason}")
 
 
 class Cluster:
