@@ -13,6 +13,7 @@ from devtools.harness.cluster import free_port, wait_until
 from devtools.harness.mirror import NAME, VERSIONING, Site
 from devtools.harness.s3 import SECRET, S3Client
 from p2pfs import errors
+from p2pfs.buckets.rows import OBJECT
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import MIN_VERSION, RowKey, Txn
 from tests.cluster.http.http_client import http_request
@@ -70,11 +71,20 @@ def let_days_pass(mirror: Site, days: int) -> None:
 
 
 def await_lifecycle_pass(site: Site) -> None:
+    """Restart, and wait for the end of the pass that follows."""
+    def has_canary() -> bool:
+        with NodeClient(str(site.node.control)) as client:
+            return bool(client.ledger.rows_after(RowKey(OBJECT, "zzz", "", MIN_VERSION), 1))
+
+    def survives_a_restart() -> bool:  # a pass just before the stop can take it, which says nothing of the next
+        site.do("PUT", "/zzz/canary")
+        restart(site)
+        return has_canary()
+
     site.do("PUT", "/zzz")  # the last bucket of a pass
-    site.do("PUT", "/zzz/canary")
     site.do("PUT", "/zzz", lifecycle(), "lifecycle")
-    restart(site)
-    wait_until(lambda: site.s3("HEAD", "/zzz/canary").status == 404, 60, "a lifecycle pass")
+    wait_until(survives_a_restart, 60, "a restart with the canary")
+    wait_until(lambda: not has_canary(), 60, "a lifecycle pass")
 
 
 def postpone_expiry(site: Site) -> None:
