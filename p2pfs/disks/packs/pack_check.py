@@ -137,19 +137,25 @@ class PackCheck:
         if not failures and drops == index.drops:
             index.resize(pack, doubted, size)
 
-    def agrees_with_table(self, pack: PackId) -> bool | None:
-        """Return whether the index has a pack's blocks, and none of its removed records. None if no table tells."""
-        return None if (table := self._table(pack)) is None else self._agrees_with(table)
+    def agrees_with_table(self, pack: PackId, found_bytes: int | None = None) -> bool | None:
+        """Return whether the index has a pack's blocks, and none of its removed records. None if no table tells.
+
+        `found_bytes` is the length of the intact, indexed records that a read of the whole pack has just found.
+        """
+        return None if (table := self._table(pack)) is None else self._agrees_with(table, found_bytes)
 
     def _table(self, pack: PackId) -> Contents | None:
         with _noting([]):
             return self._records.removals.contents(pack)
         return None
 
-    def _agrees_with(self, table: Contents) -> bool:
-        index, live, removed = self._index, {block for block, _ in table.live()}, table.removed()
-        listed = index.among([*live, *(block for block, _ in removed)])
-        return live <= listed and not any(block in listed and index.place(block) == place for block, place in removed)
+    def _agrees_with(self, table: Contents, found_bytes: int | None = None) -> bool:
+        index, live, removed = self._index, table.live(), table.removed()
+        # Unless a removed record is among them, the found ones are then the live ones: that saves a lookup for each.
+        is_found = found_bytes == sum(record_bytes(block, place.size) for block, place in live)
+        wanted = set() if is_found else {block for block, _ in live}
+        listed = index.among([*wanted, *(block for block, _ in removed)])
+        return wanted <= listed and not any(block in listed and index.place(block) == place for block, place in removed)
 
     def run(self, packs: Collection[PackId], is_alone: bool = False) -> Iterator[Checked]:
         """Verify these packs, and correct their entries. It `is_alone` if nothing removes records meanwhile."""
@@ -171,7 +177,7 @@ class PackCheck:
 
     def _conclude(self, pack: PackId, result: _Pass, drops: int) -> None:
         """The index now agrees with the records. A table that does not has missed damage to a header or a mark."""
-        if not self._host.is_read_only and self.agrees_with_table(pack) is False:
+        if not self._host.is_read_only and self.agrees_with_table(pack, result.found_bytes) is False:
             with _noting([]):
                 self._records.removals.distrust(pack)
         if drops == self._index.drops:

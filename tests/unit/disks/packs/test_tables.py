@@ -103,6 +103,25 @@ def test_the_scrub_leaves_a_table_in_use(disk, monkeypatch):
     assert not disk.scrub() and table_of(disk)
 
 
+def test_the_scrub_does_not_look_up_the_live_blocks_again_for_the_table(disk, monkeypatch):
+    blocks = disk.put(2, LARGE) + disk.put(10)
+    disk.delete(blocks[-1:])
+    disk.restart()
+    asked, among = [], disk.store.index.among
+    monkeypatch.setattr(disk.store.index, "among", lambda it: asked.extend(it) or among(it))
+    assert not disk.scrub() and table_of(disk) and asked == blocks[-1:]
+
+
+def test_a_lost_mark_does_not_make_up_for_a_damaged_header(disk):
+    blocks = disk.put(10)
+    revived, damaged = disk.record(blocks[0]), disk.record(blocks[5])
+    disk.delete(blocks[:1])
+    disk.restart()
+    revived.overwrite(bytes(4), pack_format.MARK_AT - len(revived.header))
+    damaged.overwrite(b"x", -len(damaged.header))
+    assert disk.scrub() == {blocks[5]} and table_of(disk) is None
+
+
 def test_an_index_that_is_lost_again_while_tables_are_read_hides_nothing(disk, monkeypatch):
     disk.put(10)
     disk.restart()
