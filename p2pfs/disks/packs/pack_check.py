@@ -151,8 +151,9 @@ class PackCheck:
 
     def _agrees_with(self, table: Contents, found_bytes: int | None = None) -> bool:
         index, live, removed = self._index, table.live(), table.removed()
-        # Unless a removed record is among them, the found ones are then the live ones: that saves a lookup for each.
-        is_found = found_bytes == sum(record_bytes(block, place.size) for block, place in live)
+        live_bytes = sum(record_bytes(block, place.size) for block, place in live)
+        # With equal lengths and no removed record in the index, it has the live ones: that saves a lookup for each.
+        is_found = found_bytes == live_bytes == index.packs[table.place.pack].live_bytes
         wanted = set() if is_found else {block for block, _ in live}
         listed = index.among([*wanted, *(block for block, _ in removed)])
         return wanted <= listed and not any(block in listed and index.place(block) == place for block, place in removed)

@@ -5,6 +5,7 @@ import os
 import pytest
 
 from p2pfs.disks.datadir import Packing
+from p2pfs.disks.index.pack_locations import record_bytes
 from p2pfs.disks.packs import appender, pack_check, pack_format, pack_store, pack_table
 from p2pfs.disks.packs.pack_folder import PackFolder, shard_of_pack
 from p2pfs.disks.packs.records import Records
@@ -120,6 +121,41 @@ def test_a_lost_mark_does_not_make_up_for_a_damaged_header(disk):
     revived.overwrite(bytes(4), pack_format.MARK_AT - len(revived.header))
     damaged.overwrite(b"x", -len(damaged.header))
     assert disk.scrub() == {blocks[5]} and table_of(disk) is None
+
+
+def test_a_removal_during_the_scrub_does_not_make_up_for_a_damaged_header(disk):
+    blocks = disk.put(10)
+    disk.restart()
+    record = disk.record(blocks[5])
+    record.overwrite(b"x", -len(record.header))
+    for step in disk.store.packs.verify(disk.store.packs.ids()):
+        if step.corrupt:
+            disk.delete(blocks[:1])
+    assert table_of(disk) is None
+
+
+def test_a_table_is_not_used_if_a_record_is_lost_after_the_scrub_has_read_it(disk):
+    blocks = disk.put(10)
+    disk.restart()
+    record = disk.record(blocks[5])
+    for step in disk.store.packs.verify(disk.store.packs.ids()):
+        if blocks[5] in step.intact:
+            record.overwrite(b"x", -len(record.header))
+            assert disk.unreadable()
+    assert table_of(disk) is None
+
+
+def test_a_removal_during_the_scrub_does_not_make_up_for_a_zeroed_record(disk):
+    blocks, (pack,) = disk.put(10), disk.packs
+    disk.restart()
+    place = disk.store.index.place(blocks[5])
+    overwrite(pack, place.offset, bytes(record_bytes(blocks[5], place.size)))
+    disk.scrub()
+    disk.store.packs.resolve_doubts()
+    for step in disk.store.packs.verify([place.pack]):
+        if blocks[0] in step.intact:
+            disk.delete(blocks[:1])
+    assert table_of(disk) is None
 
 
 def test_an_index_that_is_lost_again_while_tables_are_read_hides_nothing(disk, monkeypatch):
