@@ -169,9 +169,10 @@ def parse_table(data: bytes) -> Contents | None:
 def check_table(table: Contents | None) -> None:
     """Check that a table names only what an index can hold, and that its entries can be marked."""
     if table is not None:
-        assert all(layout.parse_name(layout.block_name(block)) == block for block, _ in table.entries)
-        assert table.live() == table.entries and not table.has_damaged_mark()
-        assert not table._replace(marks=table.with_marks(range(2**32))).has_damaged_mark()
+        assert all(layout.parse_name(layout.block_name(block)) == block for block, _ in table.entries())
+        assert table.live() == table.entries() and not table.has_damaged_mark()
+        marks = table.with_marks(place.offset for _, place in table.entries())
+        assert not table._replace(marks=marks).has_damaged_mark()
 
 
 def parse_invitation(text: bytes) -> InvitationToken:

@@ -117,7 +117,7 @@ class PackCheck:
         holes = [hole for _, place in table.removed() if (hole := hole_of(place))]
         with _noting([]):
             hole_bytes = sum(map(len, holes)) - sum(map(len, self._folder.with_data(pack, holes)))
-            records_bytes = sum(record_bytes(block, place.size) for block, place in table.entries)
+            records_bytes = sum(record_bytes(block, place.size) for block, place in table.entries())
             self._index.add_hollow(pack, table.end - records_bytes + hole_bytes, is_total=True)
 
     def index_appends(self, pack: PackId) -> Iterator[Checked]:

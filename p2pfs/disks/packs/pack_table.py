@@ -3,8 +3,10 @@
 It is a record that is marked as removed from the start, so whoever reads the records in order passes over it.
 """
 
+import bisect
+import re
 import struct
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs.disks.index.pack_locations import PackId, Place, record_bytes
@@ -17,6 +19,8 @@ MARK_BYTES = 4
 USUAL_BYTES = 64 * 1024
 """The table of a pack of large blocks fits into this, and so takes one read."""
 _PLACE = struct.Struct(">II")
+_HASHES = b"|".join(re.escape(bytes((code, size))) + b".{%d}" % size for code, size in DIGEST_SIZES.items())
+_ROW = re.compile(b".{%d}(?:%b)" % (_PLACE.size, _HASHES), re.DOTALL)
 _FOOTER = struct.Struct(">II")
 """The number of entries, and the offset of the table's record."""
 
@@ -24,7 +28,8 @@ _FOOTER = struct.Struct(">II")
 class Contents(NamedTuple):
     """A pack's table."""
 
-    entries: list[Entry]
+    rows: list[bytes]
+    """The entries as stored, in the order of their offsets. Decoding all would cost far more than a few marks do."""
     marks: bytes
     """For each entry a copy of its record's mark. It is made later, so a record may be removed without it."""
     marks_at: int
@@ -36,10 +41,14 @@ class Contents(NamedTuple):
         """The length of the pack."""
         return self.marks_at + self.place.size
 
+    def entries(self) -> list[Entry]:
+        """Return all entries."""
+        return [*map(self._entry, self.rows)]
+
     def removed(self) -> list[Entry]:
         """Return the entries that have a mark."""
         marks = (self.marks[at : at + MARK_BYTES] for at in range(0, len(self.marks), MARK_BYTES))
-        marked = ((entry, mark) for entry, mark in zip(self.entries, marks, strict=True) if any(mark))
+        marked = ((self._entry(row), mark) for row, mark in zip(self.rows, marks, strict=True) if any(mark))
         return [entry for entry, mark in marked if mark == pack_format.removal_mark(*entry)]
 
     def has_damaged_mark(self) -> bool:
@@ -49,15 +58,20 @@ class Contents(NamedTuple):
     def live(self) -> list[Entry]:
         """Return the other entries."""
         removed = set(self.removed())
-        return [it for it in self.entries if it not in removed]
+        return [it for it in self.entries() if it not in removed]
 
-    def with_marks(self, offsets: Container[int]) -> bytes:
+    def with_marks(self, offsets: Iterable[int]) -> bytes:
         """Return `marks` after the removal of the records at these offsets."""
         marks = bytearray(self.marks)
-        for number, (block, place) in enumerate(self.entries):
-            if place.offset in offsets:
-                marks[number * MARK_BYTES : (number + 1) * MARK_BYTES] = pack_format.removal_mark(block, place)
+        for offset in offsets:
+            number = bisect.bisect(self.rows, start := offset.to_bytes(4))
+            if number < len(self.rows) and self.rows[number].startswith(start):
+                mark = pack_format.removal_mark(*self._entry(self.rows[number]))
+                marks[number * MARK_BYTES : (number + 1) * MARK_BYTES] = mark
         return bytes(marks)
+
+    def _entry(self, row: bytes) -> Entry:
+        return row[_PLACE.size :], Place(self.place.pack, *_PLACE.unpack_from(row))
 
 
 def encode(pack: PackId, end: int, entries: Sequence[Entry], removed: Container[int]) -> bytes:
@@ -89,14 +103,7 @@ def parse(pack: PackId, end: int, read_from: Callable[[int], bytes]) -> Contents
     marks_at = record_bytes(name, 0)
     listing_at = marks_at + count * MARK_BYTES
     listing = data[listing_at : -_FOOTER.size]
-    if not matches(name, listing) or len(entries := _entries(pack, listing)) != count:
+    rows = _ROW.findall(listing) if matches(name, listing) else None
+    if rows is None or len(rows) != count or sum(map(len, rows)) != len(listing):
         return None
-    return Contents(entries, data[marks_at:listing_at], offset + marks_at, place)
-
-
-def _entries(pack: PackId, listing: bytes) -> list[Entry]:
-    entries, at = [], 0
-    while (name := at + _PLACE.size) + 2 <= len(listing) and DIGEST_SIZES.get(listing[name]) == listing[name + 1]:
-        place, at = Place(pack, *_PLACE.unpack_from(listing, at)), name + 2 + listing[name + 1]
-        entries.append((listing[name:at], place))
-    return entries if at == len(listing) else []
+    return Contents(rows, data[marks_at:listing_at], offset + marks_at, place)

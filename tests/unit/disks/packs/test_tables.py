@@ -5,10 +5,11 @@ import os
 import pytest
 
 from p2pfs.disks.datadir import Packing
-from p2pfs.disks.index.pack_locations import record_bytes
+from p2pfs.disks.index.pack_locations import Place, record_bytes
 from p2pfs.disks.packs import appender, pack_check, pack_format, pack_store, pack_table
 from p2pfs.disks.packs.pack_folder import PackFolder, shard_of_pack
 from p2pfs.disks.packs.records import Records
+from p2pfs.formats.ipld.multihash import DIGEST_SIZES, multihash
 from tests.unit.disks.packs.large_disk import LARGE, allocated_bytes, large_disk, overwrite, settle
 
 
@@ -63,6 +64,27 @@ def test_a_lost_index_is_rebuilt_from_the_tables(disk, scans):
     assert not scans and disk.store.index.among(blocks) == set(disk.blocks)
     assert disk.store.index.packs.states == states
     disk.check()
+
+
+@pytest.mark.parametrize("count", [20, 500])
+def test_a_removal_decodes_only_its_own_entry(disk, monkeypatch, count):
+    blocks = disk.put(count, 10)
+    disk.restart()
+    disk.delete(removed := [blocks[0], blocks[7], blocks[-1]])
+    decoded = []
+    monkeypatch.setattr(pack_table, "Place", lambda *fields: decoded.append(fields) or Place(*fields))
+    settle(disk)
+    assert len(decoded) == len(removed)
+    assert [block for block, _ in table_of(disk).removed()] == removed
+
+
+def test_a_table_takes_hashes_of_all_lengths():
+    names = [multihash(code, b"\n%d" % it) for it, code in enumerate([*DIGEST_SIZES] * 2)]
+    entries = [(name, Place(bytes(6), 256 * it, 10)) for it, name in enumerate(names)]
+    data = bytes(4000) + pack_table.encode(bytes(6), 4000, entries, ())
+    table = pack_table.parse(bytes(6), len(data), lambda offset: data[offset:])
+    assert table.entries() == entries
+    assert table._replace(marks=table.with_marks([300, 768, 1280, 4000])).removed() == [entries[3], entries[5]]
 
 
 def test_a_stop_during_a_collection_does_not_delay_the_start(disk, scans, monkeypatch):
