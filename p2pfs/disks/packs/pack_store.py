@@ -289,7 +289,7 @@ class PackStore:
 
         Only one call may run at a time.
         """
-        for pack in self.removals.packs():
+        for pack in self.removals.due():
             self.removals.settle(pack)
             yield 0
         yield from (it.read_bytes for it in self.read_through(self._check.due()))

@@ -15,10 +15,13 @@ from p2pfs.disks.index.pack_index import PackIndex
 from p2pfs.disks.index.pack_locations import PackId, Place
 from p2pfs.disks.packs.appender import Appender
 from p2pfs.disks.packs.pack_folder import PackFolder
-from p2pfs.disks.packs.pack_format import hole_of
+from p2pfs.disks.packs.pack_format import LARGE_BYTES, hole_of
 from p2pfs.disks.packs.pack_table import Contents
 
 log = logging.getLogger(__name__)
+
+MAX_GATHERED = 1024
+"""So many removals from a pack are worth two syncs and a read of its table, even if they free nothing."""
 
 
 class Removals:
@@ -33,6 +36,7 @@ class Removals:
         self._to_stamp = appender.finished
         """The packs whose tables lack no marks but the pending ones."""
         self._hole_bytes = 0
+        self._has_new_marks = False
 
     def __bool__(self) -> bool:
         return bool(self._pending or self._to_stamp)
@@ -40,6 +44,15 @@ class Removals:
     def packs(self) -> list[PackId]:
         """Return the packs that have to be settled."""
         return sorted(self._to_stamp.copy().union(self._pending.copy()))
+
+    def due(self) -> list[PackId]:
+        """Like `packs`, without those that can wait until there has been no removal between two calls."""
+        def can_wait(pack: PackId) -> bool:
+            sizes = self._pending.get(pack, ())[1::2]
+            return 0 < len(sizes) < MAX_GATHERED and max(sizes) < LARGE_BYTES
+
+        goes_on, self._has_new_marks = self._has_new_marks, False
+        return [it for it in self.packs() if not (goes_on and can_wait(it))]
 
     @property
     def promised_bytes(self) -> int:
@@ -52,6 +65,7 @@ class Removals:
         self._folder.mark(place.pack, place.offset, mark)
         self._pending.setdefault(place.pack, array.array("I")).extend((place.offset, place.size))
         self._hole_bytes += len(hole_of(place))
+        self._has_new_marks = True
         if was_stamped:
             self._to_stamp.add(place.pack)
 
