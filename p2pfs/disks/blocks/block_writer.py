@@ -171,7 +171,9 @@ class BlockWriter:
         """The holes of removed blocks count as free space, so a write that needs them punches them now."""
         with contextlib.suppress(errors.NoSpace):
             return self._space.reserve(size)
-        for pack in self._packs.removals.packs() if self._packs.removals.promised_bytes else ():
+        for pack in self._packs.removals.packs():
+            if not self._packs.removals.promised_bytes:
+                break
             self._packs.removals.settle(pack)
             with contextlib.suppress(errors.NoSpace):
                 return self._space.reserve(size)

@@ -9,19 +9,29 @@ So a table may lack marks. A pack gets a stamp when it is known to lack none, an
 import array
 import logging
 import threading
+import time
 from collections.abc import Collection
+from dataclasses import dataclass, field
 
 from p2pfs.disks.index.pack_index import PackIndex
 from p2pfs.disks.index.pack_locations import PackId, Place
 from p2pfs.disks.packs.appender import Appender
 from p2pfs.disks.packs.pack_folder import PackFolder
-from p2pfs.disks.packs.pack_format import LARGE_BYTES, hole_of
+from p2pfs.disks.packs.pack_format import hole_of
 from p2pfs.disks.packs.pack_table import Contents
 
 log = logging.getLogger(__name__)
 
-MAX_GATHERED = 1024
-"""So many removals from a pack are worth two syncs and a read of its table, even if they free nothing."""
+MAX_WAIT_S = 60.0
+"""For removals that free nothing, while more of them come. Settling takes two syncs and a read of the table."""
+
+
+@dataclass
+class _Pending:
+    since: float
+    numbers: array.array[int] = field(default_factory=lambda: array.array("I"))
+    """The offset and the size of each record."""
+    has_hole: bool = False
 
 
 class Removals:
@@ -31,8 +41,7 @@ class Removals:
         self._folder, self._index, self._appender, self._records_lock = folder, index, appender, records_lock
         self._settling = threading.RLock()
         """It comes after the block locks, and before `Appender.lock`."""
-        self._pending: dict[PackId, array.array[int]] = {}
-        """The offset and the size of each record."""
+        self._pending: dict[PackId, _Pending] = {}
         self._to_stamp = appender.finished
         """The packs whose tables lack no marks but the pending ones."""
         self._hole_bytes = 0
@@ -42,17 +51,19 @@ class Removals:
         return bool(self._pending or self._to_stamp)
 
     def packs(self) -> list[PackId]:
-        """Return the packs that have to be settled."""
-        return sorted(self._to_stamp.copy().union(self._pending.copy()))
+        """Return the packs that have to be settled, first those in which that frees space."""
+        with_holes, others = self._with_holes(), self._to_stamp.copy().union(self._pending.copy())
+        return with_holes + sorted(others.difference(with_holes))
 
     def due(self) -> list[PackId]:
-        """Like `packs`, without those that can wait until there has been no removal between two calls."""
-        def can_wait(pack: PackId) -> bool:
-            sizes = self._pending.get(pack, ())[1::2]
-            return 0 < len(sizes) < MAX_GATHERED and max(sizes) < LARGE_BYTES
-
+        """Like `packs`. If there was a removal since the last call, those that can wait for more are left out."""
         goes_on, self._has_new_marks = self._has_new_marks, False
-        return [it for it in self.packs() if not (goes_on and can_wait(it))]
+        recent = {pack for pack, it in self._pending.copy().items() if time.monotonic() < it.since + MAX_WAIT_S}
+        waiting = recent.difference(self._with_holes()) if goes_on else ()
+        return [it for it in self.packs() if it not in waiting]
+
+    def _with_holes(self) -> list[PackId]:
+        return sorted(pack for pack, it in self._pending.copy().items() if it.has_hole and self._folder.can_punch)
 
     @property
     def promised_bytes(self) -> int:
@@ -63,7 +74,9 @@ class Removals:
         """Mark a record as removed. The caller must hold `Records.lock`. Raises OSError."""
         was_stamped = place.pack not in self._pending and self._folder.is_stamped(place.pack)
         self._folder.mark(place.pack, place.offset, mark)
-        self._pending.setdefault(place.pack, array.array("I")).extend((place.offset, place.size))
+        pending = self._pending.setdefault(place.pack, _Pending(time.monotonic()))
+        pending.numbers.extend((place.offset, place.size))
+        pending.has_hole |= bool(hole_of(place))
         self._hole_bytes += len(hole_of(place))
         self._has_new_marks = True
         if was_stamped:
@@ -75,7 +88,7 @@ class Removals:
             with self._records_lock:
                 if pack in self._folder.pending_marks.packs():
                     return False
-                numbers = self._pending.pop(pack, array.array("I"))
+                numbers = self._pending.pop(pack, _Pending(0)).numbers
             places = [Place(pack, *it) for it in zip(numbers[::2], numbers[1::2], strict=True)]
             try:
                 if places or pack in self._to_stamp:
