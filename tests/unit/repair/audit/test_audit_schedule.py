@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from p2pfs.repair.audit.audit_schedule import (
     DEBOUNCE_S,
+    MAX_RECENT_PAUSE_S,
     PAUSE_FACTOR,
     RECHECK_S,
     RETRY_S,
@@ -260,6 +261,7 @@ EVENTS = st.lists(st.tuples(st.floats(0, 30), EVENT_KINDS), max_size=60)
 
 @given(EVENTS, st.floats(0.001, 20))
 @example([(4.155249006916366, "fail"), (0.00021603296649480282, "members")], 1.0)
+@example([(1.0, "work"), (0.0, "pins"), (1.0, "work"), (0.0, "pins")], 2.0)
 def test_any_events_are_covered_and_passes_pause(
     events: list[tuple[float, str]], takes_s: float
 ) -> None:
@@ -282,8 +284,18 @@ def test_any_events_are_covered_and_passes_pause(
     sim.settle(within_s=10 * takes_s * (PAUSE_FACTOR + 1) + 3 * RETRY_S + UNPIN_DELAY_S)
     for kind in AuditWork:
         begins = [at for at, work in sim.done if work is kind]
+        pause_s = min(takes_s * PAUSE_FACTOR, MAX_RECENT_PAUSE_S if kind is AuditWork.RECENT else HOUR_S)
         for earlier, later in itertools.pairwise(begins):
-            assert later - earlier >= takes_s * (PAUSE_FACTOR + 1) - 1e-6, "each kind rests in proportion"
+            assert later - earlier >= takes_s + pause_s - 1e-6, "each kind rests in proportion"
+
+
+def test_new_pins_wait_only_briefly_after_a_long_check() -> None:
+    sim = AuditSim(duration_s=20)
+    sim.work()
+    for _ in range(2):
+        sim.schedule.pins_added(sim.now, True)
+        assert sim.work() is AuditWork.RECENT
+    assert sim.done[-1][0] - sim.done[-2][0] == 20 + MAX_RECENT_PAUSE_S
 
 
 def test_recheck_skips_pause_after_walk() -> None:
