@@ -37,6 +37,7 @@ def _life(store: Store, objects: int) -> Iterator[Figure]:
     overwritten, deleted = old[::3], old[1::3]
     yield "fill the stopped node", seconds_of(partial(_fill, node, objects)), "s", ""
     yield _step(node.start(), "the first audit", store.await_healthy)
+    yield _step(node, "until it is idle", store.await_quiet)  # it still has to write the ledger's text copy
     yield _space(store, "when filled", objects)
     yield _step(node, "overwrite", partial(_overwrite, node, overwritten))
     yield _step(node, "delete", partial(store.delete, [*map(_key, deleted)]))
