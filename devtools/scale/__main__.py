@@ -44,7 +44,7 @@ ROWS: dict[str, tuple[tuple[int, ...], Callable[[Path, int], Iterator[ScaleRow]]
     "objects": ((10_000, 1_000_000, 10_000_000), objects.bucket),
     "machine": (SIZES[2:], real_store.one_machine),
     "cluster": (SIZES[2:], real_store.three_nodes),
-    "packs": ((100_000, 10_000_000), packed_store.packed_store),
+    "packs": ((100_000, 1_000_000, 10_000_000), packed_store.packed_store),
     "minio": (SIZES[2:], minio_store.one_machine),
     "lifecycle": ((100_000,), expiry.lifecycle),
     "versions": ((1000, 100_000), expiry.versions),
