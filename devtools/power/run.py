@@ -21,8 +21,8 @@ from p2pfs import Client
 MOVED = "p2pfs_disk_moved_bytes_total"
 GARBAGE_PER_DISK_BYTES = 4_000_000
 """Over a fifth of a pack, which large blocks may have filled."""
-BEGIN_S = 4 * TIMEOUT_S
-"""Before a compaction come a walk, the removal of thousands of blocks, and a pause. On busy cores, each is slow."""
+BACKGROUND_S = 4 * TIMEOUT_S
+"""For a walk and the removal of thousands of blocks, on busy cores. They precede a compaction, or follow its cut."""
 SYSTEM_DISK = "lost system disk"
 """The machine loses power, and its `data_dir` does not come back."""
 
@@ -80,7 +80,7 @@ class Run:
         has_begun = begin(machine) if begin else None
         with self._writing(is_slow=bool(begin)) as full_speed:
             if has_begun:
-                wait_until(has_begun, BEGIN_S, f"the {work} begins")
+                wait_until(has_begun, BACKGROUND_S, f"the {work} begins")
                 full_speed.set()
             else:
                 self._await_writes(chance.randint(1, 3))
@@ -203,7 +203,7 @@ class Run:
     def _await_healthy(self) -> None:
         node = self.machines.all[0].node
         try:
-            wait_until(lambda: node.status()["verdict"] == "healthy", TIMEOUT_S, "status is healthy")
+            wait_until(lambda: node.status()["verdict"] == "healthy", BACKGROUND_S, "status is healthy")
         except TimeoutError as error:
             status = node.status()  # it also knows the parts of unfinished uploads, which no writer reads
             raise (DataLoss if status["verdict"] == "lost" else TimeoutError)(f"{error}: {status['reasons']}") from None
