@@ -33,7 +33,6 @@ from p2pfs.catalog.verbs import (
 )
 from p2pfs.catalog.watermarks import Watermarks
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.features import Feature, lacking
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.net.handler_session import Session, handles
 from p2pfs.worker import Worker
@@ -154,7 +153,7 @@ class AntiEntropy(Worker):
         )
 
     def has_met(self, id: str) -> bool:
-        """Return whether this node has synced with a member and asked it for a ledger, after 0.9.0 was gone.
+        """Return whether this node has synced with a member and asked it for a ledger.
 
         Until then, that member may be the only one to know of records that need this node's copies.
         """
@@ -271,7 +270,7 @@ class AntiEntropy(Worker):
         """
         begin, begin_ms, id = time.monotonic(), self.replicated_catalog.now_ms(), peer.member.id
         deadline, quarantined = begin + COMPARE_S, self._catalog.quarantined
-        life, is_upgraded = self._cluster.life, not lacking(Feature.INFORMED_HOLDERS, self._cluster.members())
+        life = self._cluster.life
         peer.read_clock()
         # Watermarks come first, so that the digests below cover everything the peer has seen.
         summary = send_pins(peer, PinBatch.of([]))
@@ -317,7 +316,7 @@ class AntiEntropy(Worker):
         self._pulled_at[id] = max(begin, self._pulled_at.get(id, begin))
         if their_failure:
             raise their_failure
-        if is_upgraded and not self.has_met(id):
+        if not self.has_met(id):
             with contextlib.suppress(errors.P2pfsError):  # the next sync tries again
                 self._look_for_ledger(peer)
                 self.replicated_catalog.run(self._catalog.set_meta, MET_PREFIX + id, "yes")

@@ -115,9 +115,7 @@ PIN = Verb("PIN", PinBatch, PinResponse, MEMBER, MAX_MESSAGE, is_control=True, w
 """Merge these records durably. An empty list asks for the watermarks and the size of the catalog."""
 DIGESTS = Verb("DIGESTS", NOTHING, Digests, MEMBER, is_control=True)
 """Return the digest of each partition."""
-DIFFPINS = Streaming(
-    "DIFFPINS", Partition, PinBatch, RecordDigests, MEMBER, MAX_BLOCK, is_control=True, formerly="BUCKET"
-)
+DIFFPINS = Streaming("DIFFPINS", Partition, PinBatch, RecordDigests, MEMBER, MAX_BLOCK, is_control=True)
 """Stream the records of a partition that the caller lacks, and then list those that only the caller has."""
 CATALOG = Streaming("CATALOG", PinBatch, PinBatch, NOTHING, MEMBER, MAX_MESSAGE, is_control=True)
 """Stream a page of the whole catalog in key order, after the given record if there is one."""

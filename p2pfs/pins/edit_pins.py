@@ -140,9 +140,7 @@ class EditHandlers:
                 changes = [self._change(*it) for it in request.changes]
                 root = self._edited(ingest, base.cid, changes)
                 size = content_size(self.fetcher.branch, root)
-                pin = self.versions.with_notes(
-                    base._replace(cid=root, size=size, sha256=None), _edited_notes(base, changes)
-                )
+                pin = base._replace(cid=root, size=size, sha256=None, notes=_edited_notes(base, changes))
             blocks = upload.include(pin.cid)
             upload.finish()
             if self._base(request).cid != base.cid:

@@ -11,7 +11,6 @@ from p2pfs.catalog.pins import Pin, beyond_newest, check_name
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.cluster_clock import ClusterClock
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.features import Feature, lacking
 from p2pfs.config import Config
 from p2pfs.content.fetch_block import Fetcher
 from p2pfs.content.upload import Upload
@@ -84,7 +83,7 @@ class Versions:
             blocks=blocks, created=0, stamp=0, origin=self.cluster.id, removed=False,
             expires=None if options.expires_s is None else self.catalog.time_ms() + int(1000 * options.expires_s),
         )
-        return self.dated(self.with_notes(pin, notes))
+        return self.dated(pin._replace(notes=notes))
 
     def dated(self, pin: Pin) -> Pin:
         """Date a version now, but after its name's other ones, since `restore` orders them by that.
@@ -107,11 +106,6 @@ class Versions:
     def known_sha256(self, cid: CID) -> str | None:
         """Return the SHA-256 that a node has computed for this file before."""
         return next((it.sha256 for it in self.catalog.run(self.catalog.catalog.find_cid, cid) if it.sha256), None)
-
-    def with_notes(self, pin: Pin, notes: PinNotes | None) -> Pin:
-        """Add the notes, unless a member is too old: it would drop them, and its catalog would never equal the others.
-        """
-        return pin._replace(notes=None if lacking(Feature.NOTES, self.cluster.members()) else notes)
 
     def prune_versions(self, pin: Pin, count: int, is_complete: bool) -> None:
         """Remove the versions of a new pin's name that `count` newer ones replace."""

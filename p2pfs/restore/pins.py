@@ -110,7 +110,6 @@ class PinRestorer:
             return
         catalog = self.catalog
         catalog.check_space()
-        pins = [self.versions.with_notes(pin, pin.notes) for pin in pins]
         with self.versions.publisher.publishing(pins, None) as publish:
             existing = catalog.run(lambda: [catalog.catalog.record(pin.key) for pin in pins])
             records = catalog.superseding([
