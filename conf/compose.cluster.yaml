@@ -14,7 +14,7 @@ x-environment: &environment
   # P2PFS_S3_WEBSITE_LISTEN: 0.0.0.0:4882  # static websites; publish that port too
 
 x-node: &node
-  image: ${P2PFS_IMAGE:-localhost/p2pfs:0.10.0}
+  image: ${P2PFS_IMAGE:-localhost/p2pfs:0.11.0}
   command: [p2pfs-node, s3, --data=/data]
   healthcheck:  # writes succeed, and the access key and buckets exist
     test: [CMD, curl, -fsS, "http://127.0.0.1:4881/minio/health/cluster"]

@@ -3,7 +3,7 @@ name: p2pfs
 
 services:
   p2pfs:
-    image: ${P2PFS_IMAGE:-localhost/p2pfs:0.10.0}
+    image: ${P2PFS_IMAGE:-localhost/p2pfs:0.11.0}
     hostname: p2pfs
     command: [p2pfs-node, s3, --data=/data]
     environment:

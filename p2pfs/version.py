@@ -1,3 +1,3 @@
 """Defines the version number, which setup.cfg, `--version` and the membership records read."""
 
-VERSION = "0.10.0"
+VERSION = "0.11.0"

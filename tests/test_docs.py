@@ -309,7 +309,7 @@ def test_the_glossary_defines_each_term_once() -> None:
 
 
 def test_the_changelog_knows_this_version() -> None:
-    assert f"\n## {VERSION} " in (ROOT / "CHANGELOG.md").read_text()
+    assert re.search(rf"^## {re.escape(VERSION)}( |$)", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)
 
 
 # --- CONTRIBUTING.md ---------------------------------------------------------------------------------

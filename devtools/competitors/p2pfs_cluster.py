@@ -7,7 +7,7 @@ from pathlib import Path
 from devtools.bench.bench import pids
 from devtools.competitors.base import DISKS, NODES, Competitor, Features
 from devtools.competitors.programs import ENVIRONMENTS, NotInstalled, output
-from devtools.harness.checkout import VERSION_0_9
+from devtools.harness.checkout import LAST_RELEASE
 from devtools.harness.cluster import ROOT, Cluster, Node, free_port
 from devtools.harness.processes import process_tree
 from devtools.harness.s3 import make_key
@@ -98,7 +98,7 @@ class PreviousTls(P2pfsTls):
 
     name = "previous, HTTPS"
     waits_afterwards = False
-    commit = VERSION_0_9
+    commit = LAST_RELEASE
 
     def _configure(self, node: Node) -> None:
         node.program, node.config = self._installed() / "bin/p2pfs-node", self._installed() / "node.ini"

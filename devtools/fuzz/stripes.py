@@ -1,6 +1,5 @@
 """Fuzz targets for erasure coding: the stripe map, a record's coding, and the messages about stripes."""
 
-from p2pfs.cluster.former_block_verbs import parse_run
 from p2pfs.content.stripes.rules import decisions
 from p2pfs.formats.ipld.cid import CID, DAG_JSON
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
@@ -11,7 +10,6 @@ from p2pfs.formats.stripes.status_records import StripeCounts
 from p2pfs.formats.stripes.stripe_map import MapBlock
 from p2pfs.health import stripe_health
 from p2pfs.protocol import block_verbs, wire
-from p2pfs.protocol.block_verbs import Listing
 
 
 def parse_map(data: bytes) -> MapBlock:
@@ -38,11 +36,6 @@ def check_coding(parsed: tuple[str, Coding]) -> None:
     """Check that a coding has one encoding, which `Pin.to_bytes` can put into JSON as it is."""
     text, coding = parsed
     assert str(coding) == text and wire.parse_json(f'["{text}"]'.encode("ascii"), list) == [text]
-
-
-def parse_former_run(data: bytes) -> Listing:
-    """The arguments of TAKES or STOW."""
-    return parse_run(*data.decode("utf-8", "surrogateescape").split(" ", 1))
 
 
 def parse_lengths(body: bytes) -> list[int]:

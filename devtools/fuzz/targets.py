@@ -63,13 +63,12 @@ from p2pfs.pins.verbs import PageRequest, RemoveRequest, StoreOptions
 from p2pfs.protocol import invitation, wire
 from p2pfs.protocol.block_verbs import Listing, PutOutcomes, Tokens
 from p2pfs.protocol.hello import Hello
-from p2pfs.protocol.verbs import FORMER_NAMES
 from p2pfs.protocol.wire import decode_body
 from p2pfs.restore.verbs import ConflictsRequest
 from p2pfs.s3_formats.error_codes import S3Error
 from p2pfs.setup.join import checked_response
 
-_VERBS = (*VERBS, *FORMER_NAMES, *wire.RECORDS, " ", "\r\n", "%", "%0a", "-", "check", "renew")
+_VERBS = (*VERBS, *wire.RECORDS, " ", "\r\n", "%", "%0a", "-", "check", "renew")
 _REPLIES = ("OK ", "PART ", "ERR ", *errors.BY_TOKEN)
 _CIDS = ("bafkrei", "bafybei", "Qm", "z", "k", "K", "B", "f", "F", "bafkqa", "f01", "\xe2\x84\xaa")
 _JSON = ("{", "}", "[", "]", ":", ",", '"', "\\u0000", "\\ud800", "null", "true", "NaN", "1e999", "1.5")
@@ -177,7 +176,6 @@ TARGETS: dict[str, Target] = {
         ),
         Target("coding", stripes.parse_coding, (ProtocolError,), stripes.check_coding, ("+", ",", ",pending", *_CIDS)),
         Target("listing", Listing.from_body, (ProtocolError,), messages.check_listing, (",", " -", " 70000", *_CIDS)),
-        Target("places", stripes.parse_former_run, (ProtocolError,), messages.check_listing, (*",:/ -", *_CIDS)),
         Target("signatures", deltas.parse_signatures, (ProtocolError,), deltas.check_signatures, ("\1\0", "d\0")),
         Target("ranges", deltas.parse_ranges, (ProtocolError, UsageError), deltas.check_ranges, ("[0,1]", "-1", "513")),
         Target("zstd-frames", deltas.parse_frames, (ProtocolError,), deltas.check_frames, ("\0\0\0", "\2\0\x10")),

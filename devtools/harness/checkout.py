@@ -6,7 +6,9 @@ from pathlib import Path
 
 from devtools.harness.cluster import ROOT
 
-VERSION_0_8, VERSION_0_9 = "10adf7f", "fb999b7c"
+VERSION_0_8, VERSION_0_9, VERSION_0_10 = "10adf7f", "fb999b7c", "a940b201"
+LAST_RELEASE = VERSION_0_10
+"""The oldest release whose nodes and clients work with this tree."""
 _LINUX_CALLS = """
 import ctypes, os, socket
 socket.TCP_NOTSENT_LOWAT = 25

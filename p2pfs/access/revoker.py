@@ -14,7 +14,6 @@ from p2pfs.access.revocations import (
 )
 from p2pfs.access.verbs import RECALL
 from p2pfs.cluster.cluster_view import QUERY_TIMEOUT_S
-from p2pfs.cluster.features import Feature, lacking
 from p2pfs.cluster.gossip import Gossip
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.cluster.swim.revocation import MAX_IDS
@@ -160,7 +159,7 @@ class Revoker:
                 check_outcome(self._proposer.submit([Txn(((revoked_key(id), "{}"),))])[0])
             except (errors.Unreachable, errors.DeadlinePassed, errors.NoSpace) as error:
                 failure = str(error)
-        self._recall_logins()
+        self.leases.recall(LOGIN_LEASE_S)
         if untold and failure:
             raise errors.Unready(
                 f"{id} is revoked on the nodes that answer, but works on {', '.join(untold)} until they are back: "
@@ -204,10 +203,7 @@ class Revoker:
         if not expired and self._raft_node.read(lambda reader: reader.usage(LOGOUT, "")).rows >= MAX_LOGOUTS:
             raise errors.Refused("there were too many logouts; revoke the token or key of this login instead")
         check_outcome(self._proposer.submit([Txn((*expired, (logout_key(cookie, expires), "{}")))])[0])
-        self._recall_logins()
-
-    def _recall_logins(self) -> None:
-        self.leases.recall(KEY_LEASE_S if lacking(Feature.RECALL, self._cluster.members()) else LOGIN_LEASE_S)
+        self.leases.recall(LOGIN_LEASE_S)
 
     @handles(RECALL)
     def _end_leases(self, session: Session, _: None) -> list[str]:

@@ -9,7 +9,6 @@ import logging
 import os
 import re
 import time
-from collections.abc import Sequence
 from dataclasses import dataclass
 
 from p2pfs import errors
@@ -21,7 +20,6 @@ from p2pfs.access.principal import user_name
 from p2pfs.access.revoker import Revoker
 from p2pfs.access.verbs import AccessToken, ByToken, GrantRequest, Signed, TokenRequest, VerifiedToken
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.features import Feature, lacking
 from p2pfs.net import certificates
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
@@ -53,7 +51,7 @@ class Logins:
         if (user or subject) and (Right.ADMINISTER | Right.LOCAL) not in session.peer.rights:
             raise errors.Forbidden("only the node's own gateway can make a token for a person")
         is_own = role == LIMITED and not (read or write)
-        limit = (is_own and session.peer.limit) or self._requested_limit(role, read, write)
+        limit = (is_own and session.peer.limit) or limits.requested(role, read, write)
         _check_grantable(session.peer, limit or role)
         if not 60 <= seconds <= MAX_TOKEN_S:
             raise errors.UsageError(f"a token must be valid for a minute to {MAX_TOKEN_S // 86400} days")
@@ -72,12 +70,6 @@ class Logins:
             gateways.authorities_for(gateways.http), *limit or Limit(),
         )
 
-    def _requested_limit(self, role: str, read: Sequence[str], write: Sequence[str]) -> Limit | None:
-        limit = limits.requested(role, read, write)
-        if limit and (older := lacking(Feature.LIMITS, self.cluster.members())):
-            raise errors.Refused(f"these members would refuse a limit, so upgrade them first: {', '.join(older)}")
-        return limit
-
     @handles(verbs.LIMIT)
     def take_limit(self, session: Session, request: Limit) -> None:
         """Treat this connection as one of a limited client from now on."""
@@ -90,7 +82,7 @@ class Logins:
         text, is_login = request
         claims, doubt = self.checked_token(text)
         cookie = ""
-        if is_login and not lacking(Feature.RECALL, self.cluster.members()):
+        if is_login:
             key = next(it for it in self.identity.token_keys if tokens.is_signed_by(it, text))
             cookie = tokens.login_for(key, text, os.urandom(tokens.LOGIN_NONCE_BYTES))
         return VerifiedToken(claims.id, claims.role, claims.expires, claims.user, doubt, cookie, claims.limit)
@@ -129,7 +121,7 @@ class Logins:
     def grant(self, session: Session, request: GrantRequest) -> Signed:
         """Sign a client's certificate request, and return the certificate together with the CA."""
         name, role, seconds, pem, read, write = request
-        limit = self._requested_limit(role, read, write)
+        limit = limits.requested(role, read, write)
         if not NAME_RE.fullmatch(name):
             raise errors.UsageError(f"{name[:80]!r} cannot be a client's name: up to 63 letters, digits and . _ @ -")
         if not 60 <= seconds <= MAX_CERTIFICATE_S:

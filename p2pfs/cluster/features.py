@@ -12,25 +12,15 @@ from collections.abc import Iterable
 from p2pfs import errors
 lazy from p2pfs.cluster.swim.member import Member
 
-_BEFORE = re.compile(r"0\.[0-8]\b")
-_SAME = re.compile(r"0\.9\b")
+OLDEST_RELEASE = "0.10.0"
 
 
 @enum.unique
 class Feature(enum.Enum):
-    """What an older member may lack, and the version from which all nodes have it."""
+    """What a member of the last release lacks, and the version from which all nodes have it.
 
-    NOTES = "the notes of versions", (0, 10)
-    FINISHED_ROUNDS = "recording that a mirror's round has finished", (0, 10)
-    VERIFIED_REMOVALS = "verifying copies for a member", (0, 10)
-    RECALL = "logouts and the recall of leases", (0, 10)
-    INFORMED_HOLDERS = "the check that lets members collect garbage while others are away", (0, 10)
-    PART_TIME = "members that are not always on", (0, 10)
-    PACK_ORDER = "listing the blocks of a pack", (0, 10)
-    DROPPED_MAPS = "listing the stripe maps that have lost their records", (0, 10)
-    LIMITS = "certificates and tokens that are limited to prefixes", (0, 10)
-    CURRENT_VERBS = "PUTBLOCKS, GETBLOCKS and today's names of verbs", (0, 10)
-    """`cluster/former_block_verbs.py`, `Verb.former_name` and `Connection.has_current_verbs` go with this row."""
+    A row has the form `NAME = "what it is", (0, 11)`.
+    """
 
     def __init__(self, title: str, since: tuple[int, int]) -> None:
         self.since = since
@@ -60,18 +50,13 @@ def explain_unknown_verb(error: errors.UnknownVerb) -> errors.UnknownVerb:
 
 
 def is_too_old(version: str) -> bool:
-    """Return whether a version number alone shows that a node is older than release 0.9.0."""
-    return _BEFORE.match(version) is not None
-
-
-def may_be_too_old(version: str) -> bool:
-    """Like `is_too_old`, and also true for 0.9: the builds before that release had its number already."""
-    return is_too_old(version) or _SAME.match(version) is not None
+    """Return whether a version is older than `OLDEST_RELEASE`. An unknown one, which is empty, is not."""
+    return bool(version) and _parse_version(version) < _parse_version(OLDEST_RELEASE)
 
 
 def too_old_message(node: str) -> str:
     """Return why a node is refused, and the upgrade step."""
     return (
-        f"{node} runs a p2pfs older than release 0.9.0, which newer nodes refuse; stop all such nodes, upgrade them, "
-        "and start them again. Their data stays readable"
+        f"{node} runs a p2pfs older than release {OLDEST_RELEASE}, which newer nodes refuse; stop all such nodes, "
+        "upgrade them, and start them again. Their data stays readable"
     )

@@ -13,9 +13,7 @@ from typing import NamedTuple
 
 from p2pfs import errors, green, metrics
 from p2pfs.base.batcher import Batcher
-from p2pfs.cluster import former_block_verbs
 from p2pfs.cluster.connection_pool import MAX_WINDOW, ConnectionPool, PeerWindow
-from p2pfs.cluster.features import Feature
 from p2pfs.cluster.reverse_dial import ReverseConnections
 from p2pfs.cluster.swim.member import Member
 from p2pfs.disks.blocks.store_interface import PutResult
@@ -218,8 +216,6 @@ class PeerClient:
         contents = [it.content for it in blocks]
 
         def send(connection: Connection) -> PutOutcomes:
-            if not connection.has_current_verbs:
-                return former_block_verbs.put_blocks(connection, listing, contents, BULK_TIMEOUT_S)
             # Each piece costs a TLS record and a system call, which is more than a copy of a small block.
             is_batch = len(blocks) > 1 and blocks[0].earlier is None
             head, pieces = listing.to_body(), [b"".join(contents)] if is_batch else contents
@@ -248,8 +244,6 @@ class PeerClient:
             return [view[:length] for view, length in zip(into, lengths, strict=True)]
 
         def fetch(connection: Connection) -> Sequence[memoryview]:
-            if not connection.has_current_verbs:
-                return former_block_verbs.get_blocks(connection, wanted, into, views_for, BULK_TIMEOUT_S)
             if into:
                 return connection.request_scattered(
                     GETBLOCKS.name, mode, body=wanted.body.to_body(), header_bytes=header_bytes, views_for=views_for,
@@ -276,8 +270,6 @@ class PeerClient:
         return stripe_map.cuts_in(CID(DAG_JSON, multihash(SHA2_256, data)), data)
 
     def _ask_about(self, verb: Verb[Question, bytes], mode: str, cids: Sequence[CID]) -> bytes:
-        if mode == "verify" and not Feature.VERIFIED_REMOVALS.is_in(self.member.version):
-            mode = "renew"
         is_survey = mode in ("count", "index")  # its failure is no reason to avoid the peer
         call = self._call_with_retry if is_survey else self.call
         return call("bulk", lambda it: it.call(verb, Question(mode, Cids(cids)), BULK_TIMEOUT_S))
@@ -412,8 +404,6 @@ def hello(connection: Connection, caller: Caller, check: Callable[[Hello], None]
     try:
         response = connection.call(HELLO, Greeting(wire.VERSION, caller.id, caller.instance, int(time.time() * 1000)))
         check(response)
-        # Gossip may not have told the version yet, or may tell that of before a downgrade.
-        connection.has_current_verbs = Feature.CURRENT_VERBS.is_in(response.release)
         return response
     except BaseException:
         connection.close()

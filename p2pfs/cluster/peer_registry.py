@@ -80,7 +80,7 @@ class Peers:
                 raise errors.IdentityRefused(f"HELLO says {greeting.id[:64]}, the certificate says {session.peer.id}")
             self.releases.check_instance(greeting.id, greeting.instance[:16])
         me = self.caller
-        return Hello(me.id, me.instance, int(time.time() * 1000), me.name, runs=True, release=VERSION)
+        return Hello(me.id, me.instance, int(time.time() * 1000), me.name, release=VERSION)
 
     def drop(self, id: str) -> None:
         """Close the connections to a member that is gone."""

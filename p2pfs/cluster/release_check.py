@@ -1,8 +1,8 @@
-"""Keeps out the nodes that are older than release 0.9.0. They would ignore policies, or serve ciphertext.
+"""Keeps out the nodes that are older than `features.OLDEST_RELEASE`, whose requests this node no longer knows.
 
-The proof is `runs` in a node's response to HELLO, so every connection that this node opens is checked. A request of
-HELLO says nothing of the kind. A caller is therefore judged by the version in its row, and is called back if that
-leaves a doubt: early builds call themselves 0.9.0 too, and a saved row may be from before an upgrade.
+A node names its release in its response to HELLO, so every connection that this node opens is checked. A request of
+HELLO says nothing of the kind. A caller is therefore judged by the version in its row. If that is too old, the caller
+is called back first, because a saved row may be from before an upgrade.
 """
 
 import contextlib
@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.cluster.features import is_too_old, may_be_too_old, too_old_message
+from p2pfs.cluster.features import is_too_old, too_old_message
 from p2pfs.cluster.peer_client import CONNECT_S
 from p2pfs.cluster.swim.member import Member
 from p2pfs.cluster.verbs import MEMBERS, PING
@@ -54,7 +54,7 @@ class ReleaseCheck:
 
     def check_hello(self, id: str, response: Hello) -> None:
         """Judge a node that this one has connected to, given the ID that TLS authenticated. Raises ProtocolError."""
-        if not response.runs:
+        if not response.release or is_too_old(response.release):
             raise self._refuse(id, response.name)
         self._refusals.pop(id, None)
         self._admitted.add(id)
@@ -79,12 +79,10 @@ class ReleaseCheck:
 
     def check_caller(self, id: str, row: Member | None) -> None:
         """Judge the sender of another request, given its row if it has one. Raises ProtocolError."""
-        if row and id not in self._admitted and may_be_too_old(row.version):
+        if row and id not in self._admitted and is_too_old(row.version):
             self._call_back(row)
-            if id not in self._admitted and is_too_old(row.version):
+            if id not in self._admitted:
                 raise errors.ProtocolError(too_old_message(row.name))
-            if not self.is_refused(id):
-                self._admitted.add(id)  # one that cannot be dialed is checked on its first reverse connection
         if self.is_refused(id):
             raise errors.ProtocolError(too_old_message(self._refusals[id].name))
 

@@ -65,5 +65,5 @@ PINGREQ = Verb("PINGREQ", Target, NOTHING, MEMBER, is_control=True, budget=PROBE
 """SWIM's indirect probe: ping that member for the caller."""
 MEMBERS = Verb("MEMBERS", Table, Table, MEMBER, MAX_MESSAGE, is_control=True, budget=PROBES)
 """Exchange the whole membership tables."""
-REVERSE = Verb("REVERSE", NOTHING, Reversal, MEMBER, is_control=True, formerly="LEND")
+REVERSE = Verb("REVERSE", NOTHING, Reversal, MEMBER, is_control=True)
 """Offer this connection for requests to the caller, which cannot be dialed."""

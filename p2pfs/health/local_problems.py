@@ -8,7 +8,6 @@ from p2pfs.access.access_keys import AccessKeys
 from p2pfs.access.gateway_endpoints import Gateways, Provisioning
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.features import Feature, lacking
 from p2pfs.cluster.swim.member import Member
 from p2pfs.config import Config
 from p2pfs.content.stripes.components import StripeStore
@@ -51,7 +50,6 @@ class LocalProblems:
             *self._catalog_problems(), *self._key_problems(), *_worker_problems(self.cluster.name),
             *self._map_problems(), *duplicate_problems(self.cluster.members()), *self._drain_problems(),
             *self.space.write_problems(), *self._provisioning_problems(), *self._index_problems(),
-            *self._part_time_problems(),
         ])
 
     def is_catalog_incomplete(self) -> bool:
@@ -82,13 +80,6 @@ class LocalProblems:
         disks = [it for it in self.disk_reports.own() if it.id != DATA_DIR_ID or it.is_working]
         quorum = config.write_quorum if cluster.size == 1 else 1
         return [*problems, *disk_drain_problems(disks, self.disk_reports.target_copies(), quorum)]
-
-    def _part_time_problems(self) -> list[Problem]:
-        cluster = self.cluster
-        if not cluster.membership.me.is_part_time or not (old := lacking(Feature.PART_TIME, cluster.members())):
-            return []
-        text = f"{cluster.name} is not always on, which {', '.join(old[:5])} cannot take into account; upgrade them"
-        return [Problem("degraded", text, tuple(Advice("inspect", it) for it in old[:5]))]
 
     def _index_problems(self) -> list[Problem]:
         return [] if self.stripes.loader.is_loaded else [Problem("degraded", (

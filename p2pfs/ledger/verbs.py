@@ -42,7 +42,7 @@ class Envelope(NamedTuple):
     body: Payload
 
 
-RAFTMESSAGE = Verb("RAFTMESSAGE", Envelope, Payload, MEMBER, MAX_MESSAGE, is_control=True, budget=RAFT, formerly="KEEP")
+RAFTMESSAGE = Verb("RAFTMESSAGE", Envelope, Payload, MEMBER, MAX_MESSAGE, is_control=True, budget=RAFT)
 """Deliver a message from one voter to another."""
 
 
@@ -119,7 +119,7 @@ def _parse_entries(body: bytes) -> AppendEntries | None:
     return message
 
 
-CATCHUP = Verb("CATCHUP", Learner, LedgerUpdate, MEMBER, MAX_MESSAGE, is_control=True, budget=RAFT, formerly="LEARN")
+CATCHUP = Verb("CATCHUP", Learner, LedgerUpdate, MEMBER, MAX_MESSAGE, is_control=True, budget=RAFT)
 """Return the changes that follow the last one that the caller has."""
 
 
@@ -150,7 +150,7 @@ class Outcomes(list[Outcome]):
         return cls(row if type(row) is int else RowKey(*decode(tuple[str, str, str, int], row)) for row in rows)
 
 
-PROPOSE = Verb("PROPOSE", Proposal, Outcomes, MEMBER, MAX_MESSAGE, is_control=True, budget=RAFT, formerly="ENTER")
+PROPOSE = Verb("PROPOSE", Proposal, Outcomes, MEMBER, MAX_MESSAGE, is_control=True, budget=RAFT)
 """Have the leader commit transactions."""
 
 
@@ -179,9 +179,9 @@ class ReadIndex(NamedTuple):
         return cls(int(number), _parse_entries(rest))
 
 
-READINDEX = Verb("READINDEX", Reader, ReadIndex, MEMBER, is_control=True, budget=RAFT, formerly="NEWEST")
+READINDEX = Verb("READINDEX", Reader, ReadIndex, MEMBER, is_control=True, budget=RAFT)
 """Ask the leader for the read index."""
-BOOTSTRAP = Verb("BOOTSTRAP", NOTHING, BootstrapReply, MEMBER, is_control=True, formerly="FOUND")
+BOOTSTRAP = Verb("BOOTSTRAP", NOTHING, BootstrapReply, MEMBER, is_control=True)
 """Ask for a promise not to create a ledger, because the caller does."""
 
 
@@ -221,5 +221,5 @@ class LedgerState(NamedTuple):
         return wire.dump_json(self._asdict())
 
 
-LEDGERSTATE = Verb("LEDGERSTATE", StateQuery, LedgerState, MEMBER, MAX_MESSAGE, is_control=True, formerly="RAFT")
+LEDGERSTATE = Verb("LEDGERSTATE", StateQuery, LedgerState, MEMBER, MAX_MESSAGE, is_control=True)
 """Return the state of this node's ledger, for the caller to compare with its own."""

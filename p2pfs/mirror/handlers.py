@@ -12,7 +12,6 @@ from p2pfs import errors, green
 from p2pfs.access.node_identity import encryption_keys_of
 from p2pfs.buckets.master_keys.escrow import recovery_key
 from p2pfs.buckets.names import SCHEME, is_utf8
-from p2pfs.cluster.features import Feature, lacking
 from p2pfs.config.value_types import Secret, spellings
 from p2pfs.content.progress import Work, keeping_alive, report_progress
 from p2pfs.formats.version_refs import PIN_SCHEME
@@ -147,8 +146,7 @@ class _Call:
         remedy = "--skip-sync promotes the last complete state, and gives up all that the source has got since"
         for _ in range(LAST_ROUNDS):
             before, copy = copy, self._await_round(number := self._request_round())
-            is_recorded = not lacking(Feature.FINISHED_ROUNDS, self._site.cluster.members())
-            if copy.progress.finished < number and (is_recorded or copy.progress.error):
+            if copy.progress.finished < number:
                 reason = copy.progress.error or "it is being repeated"
                 raise errors.Refused(f"the last round has failed: {reason}. If the source is gone, {remedy}")
             if copy.progress.epoch == before.progress.epoch:

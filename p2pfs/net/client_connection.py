@@ -30,8 +30,6 @@ class Connection:
         self.is_broken = False
         self.is_streaming = False
         """A streaming response has not been read to its end, so the next read would return the rest of it."""
-        self.has_current_verbs = False
-        """Its response to HELLO has shown that the peer is newer than 0.9.0. Otherwise former names are sent."""
         self.on_root: Callable[[CID], None] | None = None
         """Takes the roots that a node names to a limited client."""
 
@@ -146,7 +144,7 @@ class Connection:
         self, verb: AnyVerb, args: tuple[Any, ...], body: Buffer | None, fds: tuple[int, ...],
         poll_peer: PollPeer = no_poll,
     ) -> None:
-        line = wire.format_line(verb, *args, length=len(body or b""), is_former=not self.has_current_verbs)
+        line = wire.format_line(verb, *args, length=len(body or b""))
         if fds:
             self._stream.send_with_descriptors(line, fds, poll_peer)
             line = b""

@@ -9,7 +9,6 @@ from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.catalog.tail_writer import TailWriter
 from p2pfs.cluster.cluster_clock import ClusterClock
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.former_block_verbs import FormerBlockServer
 from p2pfs.cluster.gossip import Gossip
 from p2pfs.cluster.own_disks import disk_quorum
 from p2pfs.config import Config
@@ -102,6 +101,6 @@ class Engine:
         blocks = BlockServer(local, self.stripes, self.serve_buffers)
         self.handlers: list[object] = [
             cluster, cluster.peers, gossip, self.anti_entropy, ledger, self.raft_node, ledger.raft_cluster,
-            self.proposer, blocks, FormerBlockServer(blocks), self.audit.dropped_maps,
+            self.proposer, blocks, self.audit.dropped_maps,
         ]
         """The components that handle the verbs of members."""

@@ -21,7 +21,7 @@ from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.redundancy import MAX_DATA, MAX_PARITY
 from p2pfs.protocol import wire
 from p2pfs.protocol.arguments import MODE, NumberWord, one_of
-from p2pfs.protocol.block_batch import MAX_BLOCKS_PER_BATCH, pack_cids, parse_cid, unpack_cids
+from p2pfs.protocol.block_batch import MAX_BLOCKS_PER_BATCH, MAX_HEADER_BYTES, pack_cids, parse_cid, unpack_cids
 from p2pfs.protocol.rights import MEMBER
 from p2pfs.protocol.verbs import MAX_BLOCK, MAX_MESSAGE, MAX_RUN, Verb
 
@@ -33,6 +33,8 @@ MAX_TOKENS = 4096
 MAX_RUN_BLOCKS = 16
 """Limit on the blocks of a run, each of which gets a place in the buffers that allows direct I/O."""
 MAX_LISTING_BYTES = 32 * 1024
+MAX_LISTED_CIDS = MAX_LISTING_BYTES // MAX_HEADER_BYTES
+"""This many CIDs of any hash fit into a listing, with their sizes."""
 LENGTH = struct.Struct(">I")
 """The response to GETBLOCKS has this for each block, 0 for one that is left out, and then the blocks."""
 NO_DISK = "-"

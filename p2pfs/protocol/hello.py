@@ -33,13 +33,11 @@ class Hello(NamedTuple):
     instance: Annotated[str, matches(re.compile(r"[0-9a-f]{16}"), "16 hex digits")]
     time_ms: Annotated[int, between(0, MAX_EXACT_INTEGER - 1)]
     name: ShortText
-    runs: bool = False
-    """True since release 0.9.0. Earlier builds had the same version number."""
+    runs: bool = True
+    """Always true. A node of 0.10.0 refuses a member that omits it."""
     release: ShortText = ""
-    """Its version of p2pfs; empty for 0.9.0."""
+    """Its version of p2pfs. Nodes before 0.10.0 omit it."""
     version: Annotated[str, satisfies(VERSION.__eq__, f"{VERSION}, which this node speaks"), REQUIRED] = VERSION
-    batches_any_size: bool = True
-    """Only 0.9.0 reads it."""
 
 
 HELLO = Verb("HELLO", Greeting, Hello, READ, is_control=True, budget=PROBES)

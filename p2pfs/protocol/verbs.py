@@ -30,8 +30,6 @@ VERBS: dict[str, AnyVerb] = {}
 """The verbs of all modules that were imported. A node imports them with their handlers."""
 RECORDS: dict[str, AnyVerb] = {}
 """The records inside a request that `streams_in`. Their rights are checked in the same place as the request's."""
-FORMER_NAMES: dict[str, AnyVerb] = {}
-"""The verbs that 0.9.0 knows by another name, by that name. See `Feature.CURRENT_VERBS`."""
 
 
 class Budget(NamedTuple):
@@ -64,7 +62,7 @@ class Verb[Request, Response]:
     def __init__(
         self, name: str, request: type[Request], response: type[Response], needs: Right, max_body: int | None = None,
         *, is_control: bool = False, takes_descriptor: bool = False, streams_in: bool = False,
-        table: dict[str, AnyVerb] = VERBS, budget: Budget = MESSAGES, weight: float = 0.0, formerly: str = "",
+        table: dict[str, AnyVerb] = VERBS, budget: Budget = MESSAGES, weight: float = 0.0,
     ) -> None:
         self.name, _, self.action = name.partition(" ")
         self.request, self.response = request, response
@@ -80,11 +78,7 @@ class Verb[Request, Response]:
         """Records follow the request."""
         self.budget, self.weight = budget, weight or float(is_control)
         """What a byte of a member's request is charged to, and its cost. By default only control verbs have one."""
-        self.former_name = formerly or self.name
-        """The name that is sent to a peer that may be of 0.9.0."""
         table[self.name] = self
-        if formerly:
-            FORMER_NAMES[formerly] = self
 
     @functools.cached_property
     def args(self) -> tuple[tuple[str, ArgType], ...]:

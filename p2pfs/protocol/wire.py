@@ -22,7 +22,7 @@ from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.json_records import decode, encode
 from p2pfs.protocol.arguments import BAD_ESCAPE, CID_WORD, INT, NAME, OPTIONAL_INT, TEXT, ArgType
 from p2pfs.protocol.rights import ADMINISTER, LOCAL, MEMBER, READ, STORE, Right
-from p2pfs.protocol.verbs import BODY, FORMER_NAMES, NOTHING, AnyVerb
+from p2pfs.protocol.verbs import BODY, NOTHING, AnyVerb
 from p2pfs.protocol.verbs import MAX_BLOCK as MAX_BLOCK
 from p2pfs.protocol.verbs import MAX_MESSAGE as MAX_MESSAGE
 from p2pfs.protocol.verbs import MAX_PART as MAX_PART
@@ -84,12 +84,12 @@ class Line(NamedTuple):
     """Size of the body that follows; 0 if the verb has none."""
 
 
-def format_line(verb: AnyVerb, *args: Any, length: int | None = None, is_former: bool = False) -> bytes:
+def format_line(verb: AnyVerb, *args: Any, length: int | None = None) -> bytes:
     """Encode a request or record line, including CRLF.
 
     Raises UsageError if it would exceed MAX_LINE because a name or REF is too long.
     """
-    words = [verb.former_name if is_former else verb.name]
+    words = [verb.name]
     words += [kind.encode(value) for (_, kind), value in zip(verb.args, args, strict=True)]
     if verb.max_body is not None:
         words.append(str(length or 0))
@@ -116,7 +116,7 @@ def parse_record(line: bytes) -> Line:
 
 def _parse_line(line: bytes, table: dict[str, AnyVerb]) -> Line:
     name, *words = _split(line)
-    verb = table.get(name) or (FORMER_NAMES.get(name) if table is VERBS else None)
+    verb = table.get(name)
     if verb is None:
         raise errors.UnknownVerb(f"{name[:40]!r} is not one of {' '.join(table)}")
     expected = len(verb.args) + (verb.max_body is not None)

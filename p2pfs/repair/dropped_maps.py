@@ -12,7 +12,6 @@ from functools import partial
 from operator import itemgetter
 
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.features import Feature
 from p2pfs.cluster.peer_client import BULK_TIMEOUT_S, PeerClient
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.net.handler_session import Session, handles
@@ -39,7 +38,7 @@ class DroppedMaps:
 
         Those are left out that `examined` returns for a page of this node's own notes.
         """
-        peers = [it for it in self.cluster.live_peers() if Feature.DROPPED_MAPS.is_in(it.member.version)]
+        peers = self.cluster.live_peers()
         own = ((cid, True) for page in _pages(self._own_page) for cid in examined(page))
         theirs = (((cid, False) for page in _pages(partial(_page_of, it)) for cid in page) for it in peers)
         notes = heapq.merge(own, *theirs, key=lambda it: str(it[0]))  # among equal ones, the own note comes first

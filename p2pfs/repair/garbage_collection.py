@@ -11,7 +11,6 @@ from p2pfs import errors
 from p2pfs.catalog.anti_entropy import AntiEntropy
 from p2pfs.catalog.catalog import INCOMPLETE_KEY
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.features import Feature, lacking
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.cluster.swim.member import Member
 from p2pfs.disks import age_clock
@@ -141,8 +140,6 @@ class GarbageCollector:
     def _awaited_members(self) -> list[Member]:
         """Return the dead members that may hide a pin which needs this node's copies (`pins/inform_holders.py`)."""
         cluster, essential = self._cluster, self._cluster.essential_members()
-        if lacking(Feature.INFORMED_HOLDERS, cluster.members()):
-            return cluster.dead_members()
         dead = [it for it in essential if it.state == "dead"]
         if 2 * len(dead) >= len(essential):
             return dead

@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 
 from p2pfs import errors, green
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.cluster.features import Feature
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.disks.buffers import SMALL
 from p2pfs.disks.index.live_block import LiveBlock
@@ -61,7 +60,7 @@ class ResyncOrder:
     def _may_ask(self, peer: PeerClient) -> bool:
         member = peer.member
         is_well = not peer.is_avoided and time.monotonic() >= self._retry_at.get(member.id, 0.0)
-        return is_well and bool(member.disks) and Feature.PACK_ORDER.is_in(member.version)
+        return is_well and bool(member.disks)
 
     def _promote(self, queue: ResyncQueue, peer: PeerClient, cid: CID) -> bool:
         try:

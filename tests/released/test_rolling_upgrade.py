@@ -1,4 +1,4 @@
-"""Buckets stay readable and writable throughout a rolling upgrade of real nodes from 0.9.0 to this tree."""
+"""Buckets stay readable and writable throughout a rolling upgrade of real nodes from the last release."""
 
 import contextlib
 import http.client
@@ -10,20 +10,19 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.checkout import VERSION_0_9, checkout, is_in_history
+from devtools.harness.checkout import LAST_RELEASE, checkout, is_in_history
 from devtools.harness.cluster import Node, wait_until
 from tests.released.mixed import WAIT_S, MixedCluster, keep_way_back, s3, use
 
-RELEASE = VERSION_0_9
 PAUSE_S = 0.05
 MAX_ELECTIONS = 20
 """One of two running voters loses them all once in a million times."""
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_in_history(RELEASE), reason=f"git has no commit {RELEASE}")]
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_in_history(LAST_RELEASE), reason="git lacks the release")]
 
 
 @pytest.fixture(scope="module")
 def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return checkout(RELEASE, tmp_path_factory.mktemp("release") / "tree")
+    return checkout(LAST_RELEASE, tmp_path_factory.mktemp("release") / "tree")
 
 
 @contextlib.contextmanager

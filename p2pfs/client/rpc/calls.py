@@ -152,8 +152,8 @@ class Calls:
             pending = collections.deque(self._resumption(verb, it) for it in group)
             while pending:
                 with attempt, self.pool.connection(deadline, route) as connection:
-                    is_former, unanswered = not connection.has_current_verbs, len(pending)
-                    connection.send_records(b"".join(_encoded(verb, it.begin(), is_former) for it in pending))
+                    unanswered = len(pending)
+                    connection.send_records(b"".join(_encoded(verb, it.begin()) for it in pending))
                     try:
                         while pending:
                             unanswered -= 1
@@ -208,9 +208,9 @@ class _ProvingAttempt(Attempt):
         return self._calls.call(self._deadline, PROVE, ProofRequest(CID_WORD.decode(cid), pool.roots.latest()))
 
 
-def _encoded[Request](verb: Verb[Request, Any], request: Request, is_former: bool = False) -> bytes:
+def _encoded[Request](verb: Verb[Request, Any], request: Request) -> bytes:
     words, body = wire.encode_request(verb, request)
-    return wire.format_line(verb, *words, length=len(body or b""), is_former=is_former) + (body or b"")
+    return wire.format_line(verb, *words, length=len(body or b"")) + (body or b"")
 
 
 def _read[Request, Response](

@@ -10,7 +10,6 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors, green
-from p2pfs.cluster.former_block_verbs import MAX_NAMED
 from p2pfs.content.replicate import OnWrite
 from p2pfs.content.stripes import codec
 from p2pfs.content.stripes.block_exchange import StripeExchange
@@ -23,7 +22,7 @@ from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import Multihash, multihashes, shard_of
 from p2pfs.formats.redundancy import Redundancy
 from p2pfs.formats.stripes.stripe import Stripe
-from p2pfs.protocol.block_verbs import MAX_RUN_BLOCKS
+from p2pfs.protocol.block_verbs import MAX_LISTED_CIDS, MAX_RUN_BLOCKS
 from p2pfs.protocol.wire import MAX_RUN
 
 
@@ -209,7 +208,7 @@ def _requests(exchange: StripeExchange, blocks: Sequence[Reserved]) -> list[list
     def fits(request: list[Reserved]) -> bool:
         named = sum(1 + len(it.stripe.for_member(it).earlier) for it in request)
         size = sum(len(it.data) for it in request)
-        return len(request) <= MAX_RUN_BLOCKS and named <= MAX_NAMED and size <= MAX_RUN
+        return len(request) <= MAX_RUN_BLOCKS and named <= MAX_LISTED_CIDS and size <= MAX_RUN
 
     by_member: dict[str, list[Reserved]] = collections.defaultdict(list)
     for it in blocks:

@@ -3,7 +3,6 @@
 import pytest
 
 from p2pfs import errors
-from p2pfs.cluster.former_block_verbs import parse_run
 from p2pfs.protocol import block_verbs
 from p2pfs.protocol.block_verbs import Listed, Listing, PutOutcomes
 from tests.unit.catalog.sample_pins import cid
@@ -49,7 +48,5 @@ def test_locations_must_answer_exactly_the_blocks_asked_for(body: bytes) -> None
 @pytest.mark.parametrize("text", ["", "-", "X", "X:", "X:1,", "X:-1", "X:1:1", "X:2097153", "no:1"])
 def test_malformed_lists_of_blocks(text: str) -> None:
     text = text.replace("X", str(cid(1)))
-    with pytest.raises(errors.ProtocolError):
-        parse_run(text)
     with pytest.raises(errors.ProtocolError):
         Listing.from_body(text.replace(":", " ").replace(",", "\n").encode())

@@ -12,11 +12,9 @@ from p2pfs.repair.resync_order import MIN_MISSING, PAUSE_BATCHES, ResyncOrder
 from p2pfs.repair.resync_queue import ResyncQueue
 
 
-@pytest.mark.parametrize(("version", "is_avoided", "calls"), [
-    ("0.10.0", False, 1), ("0.10.0", True, 0), ("0.9.0", False, 0),
-])
-def test_a_member_that_hangs_is_not_asked_again(version: str, is_avoided: bool, calls: int) -> None:
-    peer, queue = Mock(is_avoided=is_avoided, member=Mock(version=version)), ResyncQueue()
+@pytest.mark.parametrize(("is_avoided", "calls"), [(False, 1), (True, 0)])
+def test_a_member_that_hangs_is_not_asked_again(is_avoided: bool, calls: int) -> None:
+    peer, queue = Mock(is_avoided=is_avoided), ResyncQueue()
     peer.blocks_behind.side_effect = errors.Unreachable("timed out")
     queue.add(LiveBlock(multihash(SHA2_256, b"%d" % it), 2, 10, False) for it in range(MIN_MISSING))
     order = ResyncOrder(Mock(owner_peers=lambda *_: [peer]), lambda blocks: [])
@@ -26,7 +24,7 @@ def test_a_member_that_hangs_is_not_asked_again(version: str, is_avoided: bool, 
 
 
 def test_a_listed_cid_without_a_shard_is_not_looked_up() -> None:
-    peer, queue = Mock(is_avoided=False, member=Mock(version="0.10.0")), ResyncQueue()
+    peer, queue = Mock(is_avoided=False), ResyncQueue()
     peer.blocks_behind.return_value = [CID.parse("bafkqaaa")]
     queue.add(LiveBlock(multihash(SHA2_256, b"%d" % it), 2, 10, False) for it in range(MIN_MISSING))
     ResyncOrder(Mock(owner_peers=lambda *_: [peer]), missing_among := Mock(return_value=[])).arrange(queue)
