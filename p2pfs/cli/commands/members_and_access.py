@@ -136,8 +136,6 @@ def _describe_token(issued: AccessToken) -> str:
 def https(call: Invocation) -> int:
     """Print the authorities of `[gateway] auto_https`, or turn that on."""
     pem = call.client.own_facts().https_ca
-    if pem is None:
-        raise errors.Refused("the running node is of an older version; upgrade and restart it first")
     if not pem:
         raise errors.Refused("this node serves HTTPS with your own certificate, [gateway] tls_cert")
     if call.options["ca"]:

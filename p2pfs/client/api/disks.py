@@ -61,13 +61,9 @@ class DisksApi(ClientBase):
     def accept_disk(self, disk: str) -> DiskChange:
         """Stop reporting a disk as failing, until it damages more blocks or its drive raises a new alarm.
 
-        Raises NotFound; Refused for a disk of another node, or from a node of 0.9.0.
+        Raises NotFound; Refused for a disk of another node.
         """
-        request = DiskRequest("accept", _reject_link(disk))
-        try:
-            return self._call(DISK, request)
-        except errors.UsageError:
-            raise errors.Refused("the node is of an older version, which reports no disk as failing") from None
+        return self._call(DISK, DiskRequest("accept", _reject_link(disk)))
 
     def reload_disks(self) -> DiskSettings:
         """Have the node read its configuration again, as SIGHUP does, and wait until it has looked at every disk.

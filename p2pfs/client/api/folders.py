@@ -46,7 +46,7 @@ class FoldersApi(BucketsApi, GetApi):
         """Return whether the node knows names below this one, which is itself no pin and no path inside one."""
         try:
             return self._folder(name).source is None
-        except (errors.NotFound, errors.Unavailable, errors.UsageError, errors.Unsupported, errors.UnknownVerb):
+        except (errors.NotFound, errors.Unavailable, errors.UsageError, errors.Unsupported):
             return False
 
     def _item(self, name: str) -> pin_tree.Item:

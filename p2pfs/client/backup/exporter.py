@@ -61,8 +61,6 @@ def export(
         warnings = (
             [f"the export may be incomplete, and is saved as {folder.incomplete_dump}: {warning}"] if warning else []
         )
-        if "pins" not in dump.header:
-            warnings.append("it lacks the pins, because the node is of an older version")
         removed = 0, 0
         if keep is not None and not warnings and folder.earlier_dumps():
             if missing:

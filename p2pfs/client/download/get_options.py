@@ -5,7 +5,6 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.buckets.names import SCHEME
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.ipld.cid import CID
@@ -38,15 +37,13 @@ class GetOptions(NamedTuple):
         path: Sequence[bytes] = (),
     ) -> Origin:
         """Ask for the notes of a REF that was resolved to `cid`. `unseal` and `path` are for encrypted content."""
-        # A node of 0.9.0 has no notes, and those of encrypted content cannot be read without its key.
-        with contextlib.suppress(errors.UnknownVerb, errors.Malformed):
+        with contextlib.suppress(errors.Malformed):  # the notes of encrypted content cannot be read without its key
             found = calls.call(deadline, NOTES, ByRef(ref))
-            calls.knows_notes = True
             if cid in (None, found.cid):  # otherwise the name has just got another version
                 notes = [SourceNotes.decode(unseal(PinNotes.parse(it).data)) for it in found.notes]
                 base = [*(it.encode("utf-8", "surrogateescape") for it in found.path), *path]
                 return self._origin(notes, base)
-        return self.of_unscanned() if ref.startswith(SCHEME) and not calls.knows_notes else self._origin()
+        return self._origin()
 
     def _origin(self, notes: Sequence[SourceNotes] = (), base: Sequence[bytes] = ()) -> Origin:
         on_assumed_private = None if self.dry_run else self.on_assumed_private

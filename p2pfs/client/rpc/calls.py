@@ -77,16 +77,6 @@ class Calls:
 
     def __init__(self, pool: Pool) -> None:
         self.pool = pool
-        self._address_with_notes: str | None = None
-
-    @property
-    def knows_notes(self) -> bool:
-        """Whether the node in use has shown that it keeps the notes of versions."""
-        return self._address_with_notes == self.pool.address
-
-    @knows_notes.setter
-    def knows_notes(self, value: bool) -> None:
-        self._address_with_notes = self.pool.address if value else None
 
     def call[Request, Response](
         self, deadline: Deadline, verb: Verb[Request, Response], request: Request, content: bytes | None = None,

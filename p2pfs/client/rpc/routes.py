@@ -30,8 +30,7 @@ ROUTES = dict.fromkeys((
     "APPLY", "CONFLICTS discard", "CONFLICTS list", "CONFLICTS restore", "CONVERT", "CREATEBUCKET", "DELETEBUCKET",
     "FORGET", "GRANT", "KEYS create-restricted", "KEYS remove", "KMS export", "KMS exported", "KMS import", "KMS list",
     "KMS new", "KMS rebind", "KMS remove", "KMS rotate", "LEADER", "LINKOBJECT", "LINKOBJECTS", "LOAD", "MIRRORS",
-    "OBJECT", "OBJECTWITHKEY", "PARITY", "PUTOBJECTS", "RAISE", "REMOVE", "RESTORE", "REVOKE", "SHARES new",
-    "SHARES revoke", "SNAPSHOT", "UNPIN",
+    "PARITY", "PUTOBJECTS", "RAISE", "REMOVE", "RESTORE", "REVOKE", "SHARES new", "SHARES revoke", "SNAPSHOT", "UNPIN",
 ), Route.ONCE)
 """Any other verb stays at the first node, which is the safe choice for a new one."""
 

@@ -29,7 +29,7 @@ def link_all(calls: Calls, is_private: Mapping[Linked, bool], deadline: Callable
     def link(it: Linked) -> None:
         send.link_object(calls, it.cid, it.name, is_private[it], deadline(), write_id=write_id)
 
-    write_id = repeat.new_write_id(calls, deadline())  # for all, since a repeated batch may omit what it had linked
+    write_id = repeat.new_write_id(calls)  # for all, since a repeated batch may omit what it had linked
     small = dict.fromkeys(it for it in is_private if it.cid.is_leaf and it.size <= MAX_SMALL)
     others = [it for it in is_private if it not in small]
     batches = batched_by_weight(small, lambda it: block_batch.weight(it.size), block_batch.BATCH_BYTES)

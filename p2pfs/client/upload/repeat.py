@@ -6,9 +6,7 @@ from typing import IO
 
 from p2pfs import errors
 from p2pfs.client.rpc.calls import Calls
-from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.routes import Attempt, NodeLost, Route, Undecided
-from p2pfs.client.upload import notes
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.local.tree_walk import Event
 
@@ -54,9 +52,9 @@ def upload[T](source: Source, selection: FileSelection, send: Callable[[], T], i
                 raise errors.Unreachable(f"the node has failed, and the stream cannot be read again: {error}") from None
 
 
-def new_write_id(calls: Calls, deadline: Deadline) -> str:
-    """Return an `Object.write_id`, or nothing if there is no other node, or this one is of 0.9.0."""
-    return os.urandom(8).hex() if calls.pool.has_others and notes.are_known(calls, deadline) else ""
+def new_write_id(calls: Calls) -> str:
+    """Return an `Object.write_id`, or nothing if there is no other node."""
+    return os.urandom(8).hex() if calls.pool.has_others else ""
 
 
 def route_of_write(write_id: str) -> Route:

@@ -35,18 +35,7 @@ from p2pfs.local.tree_walk import (
     stat_attributes,
 )
 from p2pfs.pins.delta_verbs import PREVIOUS, Previous, PreviousQuery
-from p2pfs.pins.verbs import (
-    IMPORT,
-    LINKOBJECT,
-    OBJECT,
-    OBJECTWITHKEY,
-    STORE,
-    FullLinkRequest,
-    Imported,
-    KeyedLinkRequest,
-    LinkRequest,
-    StoreOptions,
-)
+from p2pfs.pins.verbs import IMPORT, LINKOBJECT, STORE, FullLinkRequest, Imported, StoreOptions
 from p2pfs.protocol import wire
 lazy from p2pfs.client.upload.send_changes import ChangeStore
 lazy from p2pfs.client.upload.stream_changes import StreamSender
@@ -113,18 +102,13 @@ def _store_path(
 def _prepare(
     calls: Calls, options: StoreOptions, reuse: ReuseOptions, deadline: Deadline, is_compared: bool
 ) -> tuple[StoreOptions, Previous | None]:
-    """Complete the options. If the source `is_compared` and the node can do that, also return what with."""
+    """Complete the options. If the source `is_compared`, also return what with."""
     previous = None
     if is_compared or reuse.like is not None or reuse.default_chunker is not None:
-        name, chunker = reuse.object_name or options.name, options.chunker
-        try:
-            previous = calls.call(
-                deadline, PREVIOUS, PreviousQuery(name, reuse.like, chunker, options.hash, reuse.default_chunker)
-            )
-            calls.knows_notes, chunker = True, previous.chunker
-        except errors.UnknownVerb:  # a node of 0.9.0 gets everything
-            chunker = reuse.default_chunker if chunker is None else chunker
-        options = options._replace(chunker=chunker)
+        name = reuse.object_name or options.name
+        query = PreviousQuery(name, reuse.like, options.chunker, options.hash, reuse.default_chunker)
+        previous = calls.call(deadline, PREVIOUS, query)
+        options = options._replace(chunker=previous.chunker)
     return notes.announce(calls, options, deadline), previous if is_compared else None
 
 
@@ -191,13 +175,9 @@ def link_object(
     calls: Calls, cid: CID, name: str, is_private: bool, deadline: Deadline, key: bytes = b"", write_id: str = ""
 ) -> str:
     """Make stored content an object, and return its full name. `key` is the one that it was encrypted with."""
-    write_id = write_id or repeat.new_write_id(calls, deadline)
-    if write_id or (is_private and notes.are_known(calls, deadline)):
-        request = FullLinkRequest(cid, name, int(is_private), write_id, key)
-        return calls.call(deadline, LINKOBJECT, request, route=repeat.route_of_write(write_id)).name
-    if key:
-        return calls.call(deadline, OBJECTWITHKEY, KeyedLinkRequest(cid, name, key)).name
-    return calls.call(deadline, OBJECT, LinkRequest(str(cid), name)).name
+    write_id = write_id or repeat.new_write_id(calls)
+    request = FullLinkRequest(cid, name, int(is_private), write_id, key)
+    return calls.call(deadline, LINKOBJECT, request, route=repeat.route_of_write(write_id)).name
 
 
 def import_car(

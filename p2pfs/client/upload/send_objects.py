@@ -17,7 +17,7 @@ from p2pfs.client.rpc.calls import Calls, OnProgress
 from p2pfs.client.rpc.connection_pool import AbortablePool
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.routes import NodeLost, Undecided
-from p2pfs.client.upload import notes, repeat, send
+from p2pfs.client.upload import repeat, send
 from p2pfs.client.upload.changing_files import check_any_readable
 from p2pfs.client.upload.receipts import Stored
 from p2pfs.client.upload.send_tree import send_scanned
@@ -132,8 +132,8 @@ class ObjectsUpload:
 
     def _requests(self, path: str) -> Iterator[Callable[[], None]]:
         batch: list[tuple[object, bytes]] = []
-        batch_bytes, keeps_private = 0, notes.are_known(self._calls, self._deadline)
-        write_id = repeat.new_write_id(self._calls, self._deadline)
+        batch_bytes = 0
+        write_id = repeat.new_write_id(self._calls)
         for file in self._files(path):
             try:
                 data = None if self._options != StoreOptions() else _read_small(file.event)
@@ -143,7 +143,7 @@ class ObjectsUpload:
             if data is None:
                 yield partial(self._send_file, file)
                 continue
-            says_more = write_id or (file.is_private and keeps_private)
+            says_more = write_id or file.is_private
             item = encode(BatchedObject(file.key, file.is_private, write_id)) if says_more else file.key
             batch.append((item, data))
             batch_bytes += len(data) + len(wire.dump_json(item))

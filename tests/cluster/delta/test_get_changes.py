@@ -212,9 +212,9 @@ def copy_after_a_write(*args, real=old_version._copy):
 
 
 @pytest.mark.parametrize(("module", "name", "fault"), [
-    (chunks, "stored_chunks", refuse(errors.UnknownVerb)), (chunks, "stored_chunks", refuse(errors.ProtocolError)),
+    (chunks, "stored_chunks", refuse(errors.ProtocolError)),
     (delta, "find_copies", misplaced_copies), (old_version, "_copy", copy_after_a_write),
-], ids=["node of 0.9.0", "bad description", "wrong chunks", "old file changes"])
+], ids=["bad description", "wrong chunks", "old file changes"])
 def test_whole_leaves_are_fetched_if_differences_fail(local, remote, tree, rng, monkeypatch, module, name, fault):
     old = write("copy", rng.randbytes(3 * MIB))
     new = write("file", old[: MIB + 9] + b"x" + old[MIB + 9 :])

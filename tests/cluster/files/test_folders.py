@@ -233,7 +233,7 @@ def test_cp_links_small_files_together(parity: str, tmp_path: Path, monkeypatch:
         verbs, real = list[str](), Calls.call
         monkeypatch.setattr(Calls, "call", lambda *args, **more: verbs.append(args[2].name) or real(*args, **more))
         assert [it.name for it in client.copy("tree", "s3://www/")] == sorted(f"s3://www/{it}" for it in files)
-        assert verbs.count("LINKOBJECTS") == 2 and sum(it in ("OBJECT", "LINKOBJECT") for it in verbs) == 1
+        assert verbs.count("LINKOBJECTS") == 2 and verbs.count("LINKOBJECT") == 1
         client.remove("tree")
         client.gc(empty_trash=True)
         nodes[0].kill()

@@ -280,7 +280,7 @@ def test_the_copies_of_a_write_stay_although_its_machine_has_slept(folder, secon
     assert survival(cluster, storing().cid) == (1, 1)
 
 
-@pytest.mark.parametrize("verb", [*WRITES, "OBJECT"])
+@pytest.mark.parametrize("verb", [*WRITES, "LINKOBJECT"])
 def test_a_row_is_not_acknowledged_if_a_member_has_left_with_its_block(folder, verb):
     def drain():
         b.ask("drain", wait=True)
@@ -291,7 +291,7 @@ def test_a_row_is_not_acknowledged_if_a_member_has_left_with_its_block(folder, v
     content, client = leaf_on(b), NodeClient(str(a.control))
     before(a.engine.proposer._forward_batcher, "submit", drain)
     with pytest.raises(errors.TooFewNodes, match="store it again"):
-        store(a, content, "s3://bkt/late") if verb == "OBJECT" else WRITES[verb](client, content)
+        store(a, content, "s3://bkt/late") if verb == "LINKOBJECT" else WRITES[verb](client, content)
 
 
 def test_the_stripes_of_a_late_restore_are_checked_again(folder):

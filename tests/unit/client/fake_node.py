@@ -19,6 +19,7 @@ from p2pfs import errors
 from p2pfs.formats.ipld import dagpb, unixfs
 from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
+from p2pfs.pins.delta_verbs import Asked, PreviousQuery
 from p2pfs.protocol import block_batch, wire
 from tests.unit.client import fake_maintenance
 
@@ -272,7 +273,7 @@ class FakeNode:
         try:
             while True:
                 line = wire.parse_request(conn.line())
-                if line.verb.name not in ("NOTES", "PREVIOUS"):
+                if line.verb.name not in ("NOTES", "PREVIOUS", "MISSING"):
                     self.requests.append((line.verb.name, *map(str, line.args)))
                 handler = self.hooks.get(line.verb.name) or getattr(self, "_" + line.verb.name.lower())
                 try:
@@ -310,13 +311,18 @@ class FakeNode:
         conn.ok(block_of(self.resolve(str(line.args[0]))[1]))
 
     def _notes(self, conn: FakeConnection, line: wire.Line) -> None:
-        ref = line.args[0]
-        conn.ok({"cid": ref if ref == "bafkqaaa" else self.resolve(ref)[0], "path": [], "notes": ["complete"]})
+        conn.ok({"cid": self.resolve(line.args[0])[0], "path": [], "notes": ["complete"]})
 
     def _previous(self, conn: FakeConnection, line: wire.Line) -> None:
-        """It is like a node of 0.9.0 in this, and so gets every store whole."""
-        conn.body(line.length)
-        raise errors.UnknownVerb("'PREVIOUS' is not one of its verbs")
+        """No name has a version to compare with."""
+        query = wire.decode_body(PreviousQuery, conn.body(line.length))
+        chunker = query.chunker or query.default_chunker or "fixed-1MiB"
+        conn.ok({"cid": None, "chunker": chunker, "hash": query.hash or "sha2-256"})
+
+    def _missing(self, conn: FakeConnection, line: wire.Line) -> None:
+        """It claims to lack every block, and so gets every store whole."""
+        asked = wire.decode_body(Asked, conn.body(line.length))
+        conn.ok({"numbers": list(range(len(asked.cids)))})
 
     def _hello(self, conn: FakeConnection, line: wire.Line) -> None:
         conn.ok({"version": wire.VERSION, "id": "n", "instance": "0" * 16, "time_ms": 0, "name": "fake"})

@@ -33,7 +33,9 @@ def test_a_regular_file_goes_by_descriptor(node: FakeNode, client: Client, tmp_p
     stored = client.store(path, replicas=3, chunker="fixed-256KiB")
     assert node.trees[str(stored.cid)] == path.read_bytes()
     assert node.records == ["FD"]
-    assert node.options == {"name": "model.bin", "replicas": 3, "chunker": "fixed-256KiB"}
+    assert node.options == {
+        "name": "model.bin", "replicas": 3, "chunker": "fixed-256KiB", "hash": "sha2-256", "reports_links": True,
+    }
     assert (stored.size, stored.replicas, stored.nodes) == (3 * MIB, 2, ["a", "b"])
 
 

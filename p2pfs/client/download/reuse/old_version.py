@@ -99,8 +99,7 @@ class Rebuilder:
 
     def __init__(self, calls: Calls, deadline: Deadline, load: BlockLoader) -> None:
         self._calls, self._deadline, self._load = calls, deadline, load
-        self._source: Source | None = Source(partial(chunks.stored_chunks, calls, deadline), self._read)
-        """None once the node has turned out to be of 0.9.0."""
+        self._source = Source(partial(chunks.stored_chunks, calls, deadline), self._read)
 
     def rebuild(self, parts: Sequence[Part], on_bytes: OnBytes) -> dict[int, Gaps]:
         """Fill part files from their old versions and the differences, keeping what an interrupted attempt has left.
@@ -153,13 +152,9 @@ class Rebuilder:
         return missing
 
     def _patch(self, files: Iterable[Patch]) -> None:
-        if (source := self._source) is not None:
-            try:
-                patch(files, source)
-            except errors.UnknownVerb:
-                self._source = None
-            except (errors.ProtocolError, errors.Malformed, *UNDELIVERED):
-                pass  # reading whole leaves may still work, or says what is bad, and in which file
+        # After these, reading whole leaves may still work, or says what is bad, and in which file.
+        with contextlib.suppress(errors.ProtocolError, errors.Malformed, *UNDELIVERED):
+            patch(files, self._source)
 
     def _read(self, files: Iterable[FileRanges]) -> Iterator[bytes]:
         with contextlib.closing(self._calls.pipeline(self._deadline, RANGES, files)) as parts:
