@@ -119,7 +119,7 @@ class Writer:
 
     def _copy(self, name: str, source: Source, is_hidden: bool) -> None:
         calls, deadline, selection = self._client._calls, self._client._deadline(), FileSelection()
-        options = notes.announce(calls, StoreOptions(name, **self._options._asdict()), deadline)
+        options = notes.announce(StoreOptions(name, **self._options._asdict()))
         selection.record_mode(b"", stat.S_IFREG | (0o600 if is_hidden else 0o644))
         with open_request(calls, STORE, options, deadline, None) as out:
             out.buffer_record("SAME", b"-", source.cid)

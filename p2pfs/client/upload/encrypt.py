@@ -89,7 +89,7 @@ def _store(
     if not isinstance(source, (str, os.PathLike)):
         selection.keeps_attributes = False
         upload_send.record_file_object(selection, source)
-        options = notes.announce(calls, options, deadline)
+        options = notes.announce(options)
         with open_request(calls, STORE, options, deadline, progress, route=repeat.route_for(source)) as out:
             sent = EncryptingSender(out, secret, selection).send_file_object(source, root)
             return _finish(out, options, sent, selection)
@@ -99,7 +99,7 @@ def _store(
     size = upload_send.total_size(path, selection) if progress is not None else None
     if first.kind == "file":
         selection.keeps_attributes = False  # a single file has no encrypted metadata to hold them
-    options = notes.announce(calls, options, deadline)
+    options = notes.announce(options)
     with open_request(calls, STORE, options, deadline, progress) as out:
         out.size = size
         sender = EncryptingSender(out, secret, selection)

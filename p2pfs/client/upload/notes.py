@@ -3,14 +3,12 @@
 from collections.abc import Callable
 from typing import Any
 
-from p2pfs.client.rpc.calls import Calls
-from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.request_stream import RequestStream
 from p2pfs.local.file_selection import FileSelection
 from p2pfs.pins.verbs import StoreOptions
 
 
-def announce(calls: Calls, options: StoreOptions, deadline: Deadline) -> StoreOptions:
+def announce(options: StoreOptions) -> StoreOptions:
     """Return the options of a STORE that announce its notes. Only a pin has any."""
     return options._replace(notes=True) if options.pinned else options
 

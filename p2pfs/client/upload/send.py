@@ -109,7 +109,7 @@ def _prepare(
         query = PreviousQuery(name, reuse.like, options.chunker, options.hash, reuse.default_chunker)
         previous = calls.call(deadline, PREVIOUS, query)
         options = options._replace(chunker=previous.chunker)
-    return notes.announce(calls, options, deadline), previous if is_compared else None
+    return notes.announce(options), previous if is_compared else None
 
 
 def default_name(source: str | os.PathLike[str]) -> str:
