@@ -5,9 +5,9 @@ import binascii
 _ALPHABET = binascii.URLSAFE_BASE64_ALPHABET
 
 
-def encode(data: bytes, is_padded: bool = False) -> str:
-    """Return the text of some bytes. A node of 0.9.0 takes a cursor only if it `is_padded`."""
-    return binascii.b2a_base64(data, alphabet=_ALPHABET, padded=is_padded, newline=False).decode()
+def encode(data: bytes) -> str:
+    """Return the text of some bytes."""
+    return binascii.b2a_base64(data, alphabet=_ALPHABET, padded=False, newline=False).decode()
 
 
 def decode(text: str) -> bytes:

@@ -195,7 +195,7 @@ def _sort_key(pin: Pin) -> tuple[int, bytes, str]:
 
 def _encode_cursor(pin: Pin) -> str:
     """Encode a cursor that continues the listing after this pin."""
-    return base64url.encode(json.dumps([pin.stamp, str(pin.cid), pin.name]).encode(), is_padded=True)
+    return base64url.encode(json.dumps([pin.stamp, str(pin.cid), pin.name]).encode())
 
 
 def _decode_cursor(text: str) -> Pin:

@@ -145,6 +145,7 @@ STORE = Streaming("STORE", StoreOptions, StoreProgress, Receipt, Right.STORE, MA
 IMPORT = Streaming("IMPORT", StoreOptions, Progress, Imported, Right.STORE, MAX_MESSAGE, streams_in=True)
 OBJECT = Streaming("OBJECT", LinkRequest, Progress, Linked, Right.STORE)
 OBJECTWITHKEY = Streaming("OBJECTWITHKEY", KeyedLinkRequest, Progress, Linked, Right.STORE, MAX_SMALL)
+"""Only clients of 0.10.0 send this and OBJECT."""
 LINKOBJECT = Streaming("LINKOBJECT", FullLinkRequest, Progress, Linked, Right.STORE, MAX_SMALL)
 SNAPSHOT = Streaming("SNAPSHOT", ByBucket, Progress, Snapshot, Right.STORE)
 

@@ -33,7 +33,7 @@ MAX_HIDDEN_PAGES, HIDDEN_PAGE_ROWS = 10, 1000
 
 def encode_cursor(source: str, position: str) -> str:
     """Encode the name of a source, which has no space, and a position in it."""
-    return base64url.encode(f"{source} {position}".encode("utf-8", "surrogateescape"), is_padded=True)
+    return base64url.encode(f"{source} {position}".encode("utf-8", "surrogateescape"))
 
 
 def decode_cursor(cursor: str | None) -> tuple[str, str]:

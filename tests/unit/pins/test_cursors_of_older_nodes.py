@@ -1,4 +1,4 @@
-"""During an upgrade, the next page of a listing may go to a node of 0.9.0, or come from one."""
+"""During an upgrade, the next page of a listing may come with the padded cursor of a node of 0.10.0."""
 
 import base64
 import json
@@ -15,13 +15,13 @@ NAMES = ["a", "ab", "abc", "???>>>"]
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_the_cursor_of_pins_is_that_of_0_9_0(name: str) -> None:
+def test_a_cursor_of_pins_may_be_padded(name: str) -> None:
     pin = Pin(CID(RAW, multihash(SHA2_256, b"")), name, 0, None, 0, 0, 0, 7, "")
-    former = base64.urlsafe_b64encode(json.dumps([pin.stamp, str(pin.cid), name]).encode()).decode()
-    assert (list_pins._encode_cursor(pin), list_pins._decode_cursor(former)) == (former, pin)
+    padded = base64.urlsafe_b64encode(json.dumps([pin.stamp, str(pin.cid), name]).encode()).decode()
+    assert (list_pins._encode_cursor(pin), list_pins._decode_cursor(padded)) == (padded.rstrip("="), pin)
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_the_cursor_of_a_folder_is_that_of_0_9_0(name: str) -> None:
-    former = base64.urlsafe_b64encode(f"pins {name}".encode()).decode()
-    assert (encode_cursor("pins", name), decode_cursor(former)) == (former, ("pins", name))
+def test_a_cursor_of_a_folder_may_be_padded(name: str) -> None:
+    padded = base64.urlsafe_b64encode(f"pins {name}".encode()).decode()
+    assert (encode_cursor("pins", name), decode_cursor(padded)) == (padded.rstrip("="), ("pins", name))
