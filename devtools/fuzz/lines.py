@@ -6,14 +6,13 @@ from typing import NamedTuple
 
 from devtools.harness.all_verbs import VERBS
 from p2pfs import errors
-from p2pfs.formats.ipld.cid import CID, RAW
-from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.net.client_connection import Connection
 from p2pfs.net.framed_socket import Stream
 from p2pfs.net.server import Server, Session
 from p2pfs.net.timeouts import TimeLimits
 from p2pfs.net.tls import PeerIdentity
 from p2pfs.protocol import rights, wire
+from p2pfs.protocol.block_verbs import GETBLOCKS, LENGTH, parse_lengths
 from p2pfs.protocol.rights import Right
 from p2pfs.protocol.wire import Line
 
@@ -28,7 +27,6 @@ _MAX_SENT, _MAX_LINES = 32 * 1024, 100
 """The input and its responses fit in the socket buffers, so no concurrent reader is needed."""
 _BUFFER_BYTES = 1 << 20
 """A socket blocks when a quarter of its buffer is used, and the shortest response takes up 768 bytes."""
-_BLOCK = CID(RAW, multihash(SHA2_256, b""))
 _LIMITS = TimeLimits()._replace(linger_s=0.0)
 
 
@@ -141,12 +139,16 @@ def call(data: bytes) -> bytes:
                 raise
 
 
+def _views_for(header: bytes, total: int) -> list[memoryview]:
+    return [memoryview(bytearray(length)) for length in parse_lengths(header, [wire.MAX_SMALL], total)]
+
+
 def _call(connection: Connection, kind: int) -> bytes:
     if kind == 0:
         return connection.request("STATUS")
     if kind == 1:
-        view = memoryview(bytearray(wire.MAX_SMALL))
-        return bytes(view[: connection.request_into(view, "GET", _BLOCK)])
+        views = connection.request_scattered(GETBLOCKS.name, "search", header_bytes=LENGTH.size, views_for=_views_for)
+        return b"".join(views)
     if kind == 2:
         return b"".join(connection.stream("PINS"))
     return repr(connection.stream("STORE", body=b"{}").read_final_error()).encode()

@@ -2,7 +2,7 @@
 
 import contextlib
 import itertools
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from p2pfs import errors
 from p2pfs.content.buffer_slots import Slots, read_local
@@ -49,41 +49,37 @@ class BlockServer:
         if request.listing_bytes > min(block_verbs.MAX_LISTING_BYTES, session.unread_bytes):
             raise errors.TooBig(f"a listing of {request.listing_bytes} bytes in a body of {session.unread_bytes}")
         session.body_into(listing := memoryview(bytearray(request.listing_bytes)))
-        return self.store(session, Listing.from_body(bytes(listing)))
+        return self._store(session, Listing.from_body(bytes(listing)))
 
-    def store(self, session: Session, listing: Listing) -> PutOutcomes:
+    def _store(self, session: Session, listing: Listing) -> PutOutcomes:
         """Store the blocks that are the rest of the request's body."""
-        def split(body: memoryview) -> list[tuple[CID, memoryview]]:
-            return [(it.cid, body[end - it.size : end]) for it, end in zip(listing, ends, strict=True)]
-
-        ends = list(itertools.accumulate(it.size for it in listing))
-        if ends[-1] != session.unread_bytes:
-            raise errors.ProtocolError(f"blocks of {ends[-1]} bytes are listed, and {session.unread_bytes} follow")
+        size = sum(it.size for it in listing)
+        if size != session.unread_bytes:
+            raise errors.ProtocolError(f"blocks of {size} bytes are listed, and {session.unread_bytes} follow")
         if len({it.earlier is None for it in listing}) > 1:
             raise errors.ProtocolError("replicas and blocks of stripes cannot share a request")
         is_replicas = listing[0].earlier is None
-        if ends[-1] > (limit := MAX_BLOCK if is_replicas else MAX_RUN):
-            raise errors.TooBig(f"blocks of {ends[-1]} bytes in one request, at most {limit}")
-        return self.store_replicas(session, split) if is_replicas else self._store_stripes(session, listing)
+        if size > (limit := MAX_BLOCK if is_replicas else MAX_RUN):
+            raise errors.TooBig(f"blocks of {size} bytes in one request, at most {limit}")
+        return self._store_replicas(session, listing) if is_replicas else self._store_stripes(session, listing)
 
-    def store_replicas(
-        self, session: Session, split: Callable[[memoryview], Sequence[tuple[CID, memoryview]]]
-    ) -> PutOutcomes:
-        """Read the rest of the body into one buffer, and store the blocks that `split` finds in it."""
+    def _store_replicas(self, session: Session, listing: Listing) -> PutOutcomes:
+        """Read the blocks into one buffer, and store them."""
         size, results = session.unread_bytes, list[PutResult]()
+        hashes = [it.cid.multihash for it in listing]
+        bounds = itertools.pairwise(itertools.accumulate((it.size for it in listing), initial=0))
         self._local.await_recount(BUFFER_WAIT_S)
         with self._buffer(session) as view, view[:size] as body:
             session.body_into(body)
-            blocks = split(body)
-            hashes, contents = [cid.multihash for cid, _ in blocks], [content for _, content in blocks]
-            if size > MAX_SMALL and list(map(len, contents)) == [size]:
+            contents = [body[start:end] for start, end in bounds]
+            if size > MAX_SMALL and len(listing) == 1:
                 # It is aligned already, and must not queue behind the few jobs that batches get.
                 results.append(self._local.put(hashes[0], body))
             else:
                 contents = direct_io.align(view, size, contents)
                 results += self._local.put_many(list(zip(hashes, contents, strict=True)))
-            for (cid, _), content in zip(blocks, contents, strict=True):
-                self._note_cuts(cid, content)
+            for listed, content in zip(listing, contents, strict=True):
+                self._note_cuts(listed.cid, content)
         return PutOutcomes(it if isinstance(it, errors.P2pfsError) else (block_verbs.NO_DISK, it) for it in results)
 
     def _note_cuts(self, cid: CID, data: memoryview) -> None:
@@ -120,9 +116,9 @@ class BlockServer:
     # --- reading -------------------------------------------------------------------------------------
 
     @handles(block_verbs.GETBLOCKS)
-    def send(self, session: Session, wanted: Wanted) -> Replied:
+    def _send(self, session: Session, wanted: Wanted) -> Replied:
         """Respond with the lengths of the blocks and their content."""
-        with self.read(session, wanted) as found:
+        with self._read(session, wanted) as found:
             contents = [it or b"" for it in found]
             header = b"".join(block_verbs.LENGTH.pack(len(it)) for it in contents)
             # Each piece costs a TLS record and a system call, which is more than a copy of a small block.
@@ -130,7 +126,7 @@ class BlockServer:
         return REPLIED
 
     @contextlib.contextmanager
-    def read(self, session: Session, wanted: Wanted) -> Iterator[Sequence[bytes | memoryview | None]]:
+    def _read(self, session: Session, wanted: Wanted) -> Iterator[Sequence[bytes | memoryview | None]]:
         """Lend the content of each block, or None for one that is left out."""
         mode, listing = wanted
         hashes = [it.cid.multihash for it in listing]

@@ -94,14 +94,6 @@ class Connection:
             self._stream.send(line + head, *pieces, is_alone=True)
             return self._stream.read_body(self._final_reply(name, first_byte_s).length)
 
-    def request_into(self, view: memoryview, name: str, *args: Any, first_byte_s: float | None = None) -> int:
-        """Send a request, read the response into `view` and return its length. Raises ProtocolError if too long."""
-        with _BreakOnError(self):
-            self._send(wire.VERBS[name], args, None, ())
-            length = self._final_reply(name, first_byte_s, max_body=len(view)).length
-            self._stream.read_into(view[:length], is_alone=True)
-            return length
-
     def request_scattered(
         self, name: str, *args: Any, header_bytes: int, views_for: Callable[[bytes, int], Sequence[memoryview]],
         first_byte_s: float | None = None, body: bytes | None = None,

@@ -32,8 +32,8 @@ def pack(blocks: Iterable[tuple[CID, bytes | memoryview]]) -> bytes:
     return b"".join(pieces)
 
 
-def unpack(body: memoryview, max_bytes: int = wire.MAX_SMALL) -> list[tuple[CID, memoryview]]:
-    """Return a body's blocks, each of at most `max_bytes`, as unverified views. Raises ProtocolError or a subclass."""
+def unpack(body: memoryview) -> list[tuple[CID, memoryview]]:
+    """Return a body's small blocks as unverified views. Raises ProtocolError or a subclass."""
     blocks: list[tuple[CID, memoryview]] = []
     pos = 0
     while pos < len(body):
@@ -45,8 +45,8 @@ def unpack(body: memoryview, max_bytes: int = wire.MAX_SMALL) -> list[tuple[CID,
             raise errors.TooBig(f"over {MAX_BLOCKS_PER_BATCH} blocks in one body")
         pos += len(header) + 1
         end = pos + int(length)
-        if int(length) > max_bytes or end > len(body):
-            raise errors.TooBig(f"a block of {int(length)} bytes in a body of {len(body)}, at most {max_bytes}")
+        if int(length) > wire.MAX_SMALL or end > len(body):
+            raise errors.TooBig(f"a block of {int(length)} bytes in a body of {len(body)}, at most {wire.MAX_SMALL}")
         blocks.append((parse_cid(word), body[pos:end]))
         pos = end
     return blocks

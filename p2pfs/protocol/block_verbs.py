@@ -68,10 +68,10 @@ class Listing(list[Listed]):
         """Decode it. Raises ProtocolError or a subclass."""
         if len(lines := body.split(b"\n")) > MAX_BLOCKS_PER_BATCH:
             raise errors.TooBig(f"over {MAX_BLOCKS_PER_BATCH} blocks in one request")
-        return cls(parse_listed(*line.split(b" ", 2)) for line in lines)
+        return cls(_parse_listed(*line.split(b" ", 2)) for line in lines)
 
 
-def parse_listed(cid: bytes, size: bytes = b"", earlier: bytes | None = None) -> Listed:
+def _parse_listed(cid: bytes, size: bytes = b"", earlier: bytes | None = None) -> Listed:
     """Decode the words about one block. Raises ProtocolError or a subclass."""
     if not size.isdigit() or len(size) > wire.MAX_LENGTH_DIGITS:
         raise errors.ProtocolError(f"{size[:40]!r} is not the size of a block")

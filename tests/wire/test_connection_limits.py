@@ -203,11 +203,11 @@ def test_message_rate_limit_is_per_member(
         session.body()
         session.reply(bytes(40_000))
 
-    node.server.handlers.update(PIN=respond, PUTS=respond, PING=respond, READINDEX=respond)
+    node.server.handlers.update(PIN=respond, PUTBLOCKS=respond, PING=respond, READINDEX=respond)
     greedy, member = issue_tls_files(tmp_path / "greedy"), issue_tls_files(tmp_path / "friend")
     with contextlib.closing(open_checked(node, greedy)) as one, contextlib.closing(open_checked(node, member)) as other:
         for _ in range(5):
-            one.request("PUTS", body=bytes(100_000))
+            one.request("PUTBLOCKS", 0, body=bytes(100_000))
         assert not pauses, "blocks are no messages"
         one.request("PIN", body=bytes(60_000))
         one.request("PIN", body=b"")

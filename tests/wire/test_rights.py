@@ -94,7 +94,7 @@ def test_a_role_allows_what_it_should_and_nothing_else(name: str, caller: Any) -
     ("read", "STORE", "STORE needs the right to store; you may read only"),
     ("read", "UNPIN", "UNPIN needs the right to administer; you may read only"),
     ("store", "DRAIN", "DRAIN needs the right to administer; you may read and store only"),
-    ("admin", "GET", "GET is for members of the cluster only"),
+    ("admin", "GETBLOCKS", "GETBLOCKS is for members of the cluster only"),
     ("admin", "FETCH", "FETCH needs the control socket of a node on the same machine"),
     ("none", "STATUS", "STATUS needs the right to read; you may do nothing"),
 ])
@@ -115,7 +115,7 @@ os.setgroups([]); os.setgid(int(sys.argv[2])); os.setuid(int(sys.argv[2]))
 with socket.socket(socket.AF_UNIX) as sock:
     sock.settimeout(10)
     sock.connect(sys.argv[1])
-    sock.sendall(b"STATUS\\r\\nRESTORE x\\r\\nUNPIN x\\r\\nGET %s\\r\\n" % sys.argv[3].encode())
+    sock.sendall(b"STATUS\\r\\nRESTORE x\\r\\nUNPIN x\\r\\nDIGESTS\\r\\n")
     sock.shutdown(socket.SHUT_WR)
     while piece := sock.recv(65536):
         sys.stdout.write(piece.decode())
@@ -126,7 +126,7 @@ def call_as(uid: int, path: Path) -> list[str]:
     """Return the replies that a process of another user gets."""
     interpreter = shutil.which("python3", path="/usr/local/bin:/usr/bin:/bin") or sys.executable
     done = subprocess.run(
-        [interpreter, "-I", "-c", CALL_AS_SCRIPT, str(path), str(uid), str(SAMPLE_ARGS[arguments.CID_WORD])],
+        [interpreter, "-I", "-c", CALL_AS_SCRIPT, str(path), str(uid)],
         capture_output=True, text=True, timeout=60, check=False, cwd="/",
     )
     assert done.returncode == 0, done.stderr

@@ -17,7 +17,6 @@ import pytest
 from devtools.harness.cluster import wait_until
 from p2pfs import errors
 from p2pfs.cluster.cluster_view import Cluster
-from p2pfs.formats.ipld.cid import CID
 from p2pfs.net import tls
 from p2pfs.net.client_connection import Connection, connect, split_address
 from p2pfs.net.framed_socket import MAX_DESCRIPTORS
@@ -28,7 +27,6 @@ from p2pfs.protocol import wire
 from p2pfs.protocol.wire import Line
 from tests.sockets import SHORT, RunningServer, Signal, Task, issue_tls_files, read_all, running, spawn
 
-BLOCK = CID(0x55, b"\x12\x20" + bytes(32))
 LARGE = os.urandom(wire.MAX_BLOCK)
 
 
@@ -45,6 +43,7 @@ def put(session: Session, line: Line) -> None:
 
 
 def get(session: Session, line: Line) -> None:
+    session.body()
     session.reply(memoryview(LARGE))
 
 
@@ -95,8 +94,8 @@ def fetch(session: Session, line: Line) -> None:
 
 
 HANDLERS: dict[str, Callable[[Session, Line], None]] = {
-    "STATUS": status, "PUT": put, "GET": get, "UNPIN": unpin, "HAVE": have, "STAT": stat_bug, "PINS": pins,
-    "LIST": listing, "STORE": store, "FETCH": fetch,
+    "STATUS": status, "PUTBLOCKS": put, "GETBLOCKS": get, "UNPIN": unpin, "HAVE": have, "STAT": stat_bug,
+    "PINS": pins, "LIST": listing, "STORE": store, "FETCH": fetch,
 }
 
 
@@ -128,16 +127,17 @@ def local(node: RunningServer) -> Iterator[Connection]:
 # --- requests and responses --------------------------------------------------------------------------
 
 def test_blocks_go_both_ways(member: Connection) -> None:
-    assert member.request("PUT", BLOCK, body=memoryview(LARGE)) == b"new"
+    assert member.request("PUTBLOCKS", 0, body=memoryview(LARGE)) == b"new"
     view = memoryview(bytearray(wire.MAX_BLOCK))
-    assert member.request_into(view, "GET", BLOCK) == len(LARGE)
+    member.request_scattered("GETBLOCKS", "search", header_bytes=0, views_for=lambda header, total: [view[:total]])
     assert view == LARGE
-    assert member.request("GET", BLOCK) == LARGE
+    assert member.request("GETBLOCKS", "search") == LARGE
 
 
-def test_response_larger_than_buffer_is_refused(member: Connection) -> None:
+def test_response_larger_than_buffer_is_refused(member: Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(wire, "MAX_RUN", 100)
     with pytest.raises(errors.TooBig):
-        member.request_into(memoryview(bytearray(100)), "GET", BLOCK)
+        member.request_scattered("GETBLOCKS", "search", header_bytes=0, views_for=pytest.fail)
     assert member.is_broken
     with pytest.raises(errors.Unreachable, match="is closed"):
         member.request("STATUS")
@@ -222,7 +222,7 @@ def test_requests_may_be_pipelined(node: RunningServer) -> None:
     (b"STORE -5\r\n", b"BAD_LINE"),
     (b"STORE 9999999999\r\n", b"TOO_BIG"),
     (b"\x00\xff\r\n", b"BAD_LINE"),
-    (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"BAD_LINE"),
+    (b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"UNKNOWN_VERB"),
     (b"STORE 2\r\n{}FROB\r\n", b"UNKNOWN_VERB"),
     (b"STORE 2\r\n{}PART 1048577\r\n", b"TOO_BIG"),
 ])
@@ -302,7 +302,7 @@ def test_member_verbs_are_for_members(node: RunningServer, local: Connection, tm
     user = tls.client_context(*issue_tls_files(tmp_path / "user", role="admin").files)
     for connection in (local, connect(node.address, user, 10.0, None)):
         with contextlib.closing(connection), pytest.raises(errors.Forbidden, match="for members"):
-            connection.request("GET", BLOCK)
+            connection.request("GETBLOCKS", "search")
 
 
 @pytest.mark.parametrize(("sent", "refusal", "why"), [

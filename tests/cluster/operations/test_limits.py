@@ -44,10 +44,6 @@ def gossip_body(target: Target, rows: int) -> bytes:
     return Table(target.member._replace(state="left"), others).to_body()
 
 
-def blocks(count: int) -> bytes:
-    return block_batch.pack((cid, b"x") for cid in CIDS[:count])
-
-
 def listing(count: int, rest: str = "1") -> bytes:
     return "\n".join(f"{cid} {rest}" for cid in CIDS[:count]).encode()
 
@@ -57,9 +53,9 @@ def put(listed: bytes, size: int) -> bytes:
 
 
 MEMBER_CASES: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
-    "a line": (b"GET " + b"x" * wire.MAX_LINE + b"\r\n", errors.TooLong),
-    "digits of a length": (b"PUTS " + b"0" * (wire.MAX_LENGTH_DIGITS + 1) + b"\r\n", errors.ProtocolError),
-    "a block": (b"PUT %s %d\r\n" % (str(CIDS[0]).encode(), wire.MAX_BLOCK + 1), errors.TooBig),
+    "a line": (b"HAVE " + b"x" * wire.MAX_LINE + b"\r\n", errors.TooLong),
+    "digits of a length": (b"PIN " + b"0" * (wire.MAX_LENGTH_DIGITS + 1) + b"\r\n", errors.ProtocolError),
+    "a block": (put(listing(1, str(wire.MAX_BLOCK + 1)), 0), errors.TooBig),
     "a message": (b"PIN %d\r\n" % (wire.MAX_MESSAGE + 1), errors.TooBig),
     "CIDs of HAVE": (message("HAVE check", block_batch.pack_cids(CIDS)), errors.TooBig),
     "lines of DISCARD": (message("DISCARD", b"\n".join(b"%s 1" % str(cid).encode() for cid in CIDS)), errors.TooBig),
@@ -77,13 +73,6 @@ MEMBER_CASES: dict[str, tuple[bytes, type[errors.P2pfsError]]] = {
     "blocks of a run": (message("GETBLOCKS run", listing(17)), errors.TooBig),
     "small blocks to get": (message("GETBLOCKS small", listing(129)), errors.TooBig),
     "blocks to search": (message("GETBLOCKS search", listing(2)), errors.TooBig),
-    "lists of STOW": (message(f"STOW {CIDS[0]}:1 -/-", b"x"), errors.ProtocolError),
-    "blocks of PUTS": (message("PUTS", blocks(block_batch.MAX_BLOCKS_PER_BATCH + 1)), errors.TooBig),
-    "a block of PUTS": (message("PUTS", block_batch.pack([(CIDS[0], bytes(100))])[:-1]), errors.TooBig),
-    "CIDs of GETS": (
-        message("GETS", block_batch.pack_cids(CIDS[: block_batch.MAX_BLOCKS_PER_BATCH + 1])),
-        errors.TooBig,
-    ),
     "a partition": (message("DIFFPINS 256", b""), errors.ProtocolError),
     "digests of a partition": (b"DIFFPINS 0 %d\r\n" % (wire.MAX_BLOCK + 1), errors.TooBig),
     "half a digest": (message("DIFFPINS 0", b"x" * 17), errors.ProtocolError),

@@ -143,10 +143,6 @@ def test_batches(node: Node, tmp_path: Path) -> None:
         contents = b"".join(data for _, data in batch)
         assert connection.request("PUTBLOCKS", len(listing), body=listing + contents).count(b"- new") == len(batch)
         assert connection.request("GETBLOCKS", "small", body=listing)[LENGTH.size * len(batch) :] == contents
-        connection.request("PUTS", body=block_batch.pack(batch))
-        assert connection.request(
-            "GETS", body=block_batch.pack_cids(cids[: block_batch.MAX_BLOCKS_PER_BATCH])
-        ) == block_batch.pack(batch)
         assert connection.request("HAVE", "check", body=block_batch.pack_cids(cids[:MAX_HAVE_CIDS]))
         connection.request("DISCARD", body=Tokens((cid, 1) for cid in cids[-MAX_TOKENS:]).to_body())
     with buckets.Gateway(str(node.control)) as gateway:
