@@ -103,7 +103,7 @@ groups:
           runbook: docs/OPERATIONS.md#add-a-disk
 
       - alert: P2pfsKeepersLack
-        expr: p2pfs_raft_unavailable > 0 or p2pfs_keepers_lack > 0  # older nodes have only the second name
+        expr: p2pfs_raft_unavailable > 0
         for: 1m
         labels: {severity: critical}
         annotations:

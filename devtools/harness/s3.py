@@ -17,6 +17,7 @@ from xml.etree import ElementTree
 
 from devtools.harness.all_verbs import send_raw
 from devtools.harness.cluster import Cluster, free_port
+from p2pfs import errors
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.signing import UNSIGNED_PAYLOAD
 
@@ -40,11 +41,12 @@ def serving(folder: Path, **options: str) -> Iterator[tuple[Cluster, list[int]]]
 
 def make_key(control: Path, access: str = ACCESS, role: str = "admin", bucket: str = "") -> None:
     """Create an access key, by default the one that `S3Client` signs with."""
+    key = {"role": role, "access_key": access, "secret_key": SECRET, "bucket": bucket}
     with NodeClient(str(control)) as client:
-        send_raw(
-            client, "KEYS",
-            body={"do": "new", "role": role, "access_key": access, "secret_key": SECRET, "bucket": bucket}
-        )
+        try:
+            send_raw(client, "KEYS", body={"do": "create-restricted", **key})
+        except errors.UsageError:  # the early releases in tests/released
+            send_raw(client, "KEYS", body={"do": "new", **key})
 
 
 class S3Response(NamedTuple):

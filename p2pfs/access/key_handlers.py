@@ -59,7 +59,7 @@ class KeyHandlers:
             is_use_due=keys.is_use_due(used_ms),
         )
 
-    @handles(verbs.CREATE_KEY, *verbs.CREATE_KEY_OF_0_9)
+    @handles(verbs.CREATE_KEY)
     def create(self, session: Session, request: NewKey) -> NewAccessKey:
         """Create an access key. Its name and secret are random unless given."""
         name = request.access_key or "".join(secrets.choice(string.ascii_uppercase + string.digits) for _ in range(20))

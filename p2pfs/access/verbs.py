@@ -235,17 +235,14 @@ class JoinResponse(NamedTuple):
     """Where the inviting node serves clients, by the options in LISTENERS."""
     has_https: bool = False
     """Whether it has `[gateway] tls_cert`."""
-    has_auto_https: bool = False
+    has_auto_https: bool | None = None
+    """Nodes before 0.10.0 omit it. That is how a guest recognizes them, since it may not send HELLO."""
 
     def __repr__(self) -> str:
         return f"JoinResponse(from {self.seeds})"
 
 
-CREATE_KEY, *CREATE_KEY_OF_0_9 = (
-    Verb(f"KEYS {it}", NewKey, NewAccessKey, Right.ADMINISTER, MAX_MESSAGE)
-    for it in ("create-restricted", "create", "new")
-)
-"""A client of 0.9.0 chooses the name that older nodes refuse if they would ignore one of the key's limits."""
+CREATE_KEY = Verb("KEYS create-restricted", NewKey, NewAccessKey, Right.ADMINISTER, MAX_MESSAGE)
 LIST_KEYS = Verb("KEYS list", KeysAfter, KeyPage, Right.ADMINISTER, MAX_MESSAGE)
 REMOVE_KEY = Verb("KEYS remove", ByKey, AccessKey, Right.ADMINISTER, MAX_MESSAGE)
 NOTE_KEY_USE = Verb("KEYS used", ByKey, NOTHING, Right.ADMINISTER, MAX_MESSAGE)

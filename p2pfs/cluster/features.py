@@ -13,6 +13,7 @@ from p2pfs import errors
 lazy from p2pfs.cluster.swim.member import Member
 
 OLDEST_RELEASE = "0.10.0"
+_UNKNOWN = (0, 0)
 
 
 @enum.unique
@@ -33,7 +34,7 @@ class Feature(enum.Enum):
 @functools.lru_cache(64)
 def _parse_version(version: str) -> tuple[int, int]:
     match = re.match(r"([0-9]{1,9})\.([0-9]{1,9})", version)
-    return (int(match[1]), int(match[2])) if match else (0, 0)
+    return (int(match[1]), int(match[2])) if match else _UNKNOWN
 
 
 def lacking(feature: Feature, members: Iterable[Member]) -> list[str]:
@@ -50,8 +51,8 @@ def explain_unknown_verb(error: errors.UnknownVerb) -> errors.UnknownVerb:
 
 
 def is_too_old(version: str) -> bool:
-    """Return whether a version is older than `OLDEST_RELEASE`. An unknown one, which is empty, is not."""
-    return bool(version) and _parse_version(version) < _parse_version(OLDEST_RELEASE)
+    """Return whether a version is older than `OLDEST_RELEASE`. One that has no number is not."""
+    return _UNKNOWN < _parse_version(version) < _parse_version(OLDEST_RELEASE)
 
 
 def too_old_message(node: str) -> str:

@@ -139,7 +139,7 @@ class Gossip(Worker):
 
     def _merge(self, rows: list[Member], sender_id: str) -> None:
         rows = self._drop_future_rows(rows, sender_id)
-        # A member of 0.9.0 still talks to older ones, and reports them as alive.
+        # A member of the last release still talks to older ones, and reports them as alive.
         rows = [row for row in rows if not (row.is_reachable and self._releases.is_refused(row.id))]
         self._duplicate_check.check_rows(rows)
         for row in rows:
@@ -287,7 +287,7 @@ class Gossip(Worker):
             return
         helpers = membership.probe_failed(time.monotonic(), target.id)
         if self._releases.is_refused(target.id):
-            helpers, is_refused = [], True  # a helper of 0.9.0 would vouch for it
+            helpers, is_refused = [], True  # a helper of the last release would vouch for it
         probes = [
             self._group.spawn(f"pingreq-{helper.name}", self._probe_indirectly, helper, target.id) for helper in helpers
         ]

@@ -43,7 +43,7 @@ def main() -> None:
     if config is None:
         sys.exit(0)  # the node exited before sending the configuration
     SIBLINGS.join(*config["siblings"])
-    tls = tls_context() if config["tls_cert"] or config.get("auto_https") else None
+    tls = tls_context() if config["tls_cert"] or config["auto_https"] else None
     node = NodeClient(config["control"], BODY_THREADS)
     app = _create_app(config["section"], node)
     server = HttpServer(socket.socket(fileno=LISTENER_FD), app, tls)
@@ -55,7 +55,7 @@ def main() -> None:
         SPOOL.limits = SpoolLimits(**config["spool"])
         server.requests.resize(min(MAX_REQUESTS, config["requests"]))
         server.proxies = Proxies(config["trusted_proxies"])
-        server.is_plain_on_loopback = bool(config.get("auto_https"))
+        server.is_plain_on_loopback = bool(config["auto_https"])
         if tls is not None:
             try:
                 server.tls = _load_certificates(config) or server.tls  # it applies to new handshakes
@@ -100,7 +100,7 @@ def _load_certificates(config: GatewaySettings) -> ssl.SSLContext | None:
         load_chain(context, config["tls_cert"], config["tls_key"])
     else:
         return None  # HTTPS is being turned off, and this process is about to end
-    if by_name := {name: tls_context() for name in config.get("auto_https", ()) if name}:
+    if by_name := {name: tls_context() for name in config["auto_https"] if name}:
         for name, named in by_name.items():
             load_pem(named, config["auto_https"][name].encode())
         context.sni_callback = functools.partial(_select_by_name, by_name)

@@ -305,7 +305,7 @@ class RaftCluster:
         if not self.find_ledger():
             raise errors.Unready(
                 f"a part-time member cannot create the first bucket, access key or share link; ask "
-                f"{founder.member.name}, or upgrade it"
+                f"{founder.member.name}"
             )
 
     def _create_ledger(self) -> None:

@@ -166,7 +166,7 @@ class ReplicatedLedger(Worker):
         Dead members are left out: a majority of the voters has every change that was acknowledged.
         """
         others = [it.id for it in self._cluster.members() if it.id != self._cluster.id and it.state != "dead"]
-        responses = self.checks.query_all(others, StateQuery(sync=True, knows_gaps=True), SYNC_S)
+        responses = self.checks.query_all(others, StateQuery(sync=True), SYNC_S)
         pending = [id for id in others if id not in responses or responses[id].is_pending]
         return [self._cluster.name_of(id) for id in pending + [self._cluster.id] * self._reporter.is_pending]
 

@@ -140,7 +140,7 @@ class Txn(NamedTuple):
             "seen": [[*row_key, seq] for row_key, seq in self.seen], "empty": [list(pair) for pair in self.empty],
         }
         if self.origin:
-            *fields["origin"], user = self.origin  # 0.9.0 expects the user in a field of its own
+            *fields["origin"], user = self.origin  # the user has a field of its own
             if user:
                 fields["user"] = user
         if self.first:

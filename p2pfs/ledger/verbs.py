@@ -194,8 +194,6 @@ class StateQuery(NamedTuple):
     """Catch up with the leader."""
     transfer_to: str | None = None
     """Transfer the leadership to this member, or to any if it is empty."""
-    knows_gaps: bool = False
-    """Without it, a member of 0.9.0 that has a gap reports itself as pending."""
     creates_ledger: bool = False
     """Create the ledger if there is none, because the caller is optional."""
 

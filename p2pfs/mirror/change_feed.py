@@ -70,7 +70,7 @@ class Feed:
         elif request.do == "report":
             self.record_report(session.peer.name, session.peer.id or "", request.lag_ms, request.coverage)
         elif len(row_keys) == 1:
-            page = self.scan(row_keys[0], request.knows_notes)
+            page = self.scan(row_keys[0])
         else:
             raise errors.ProtocolError("a scan starts after one key")
         return page
@@ -118,13 +118,13 @@ class Feed:
         self.ledger.proposer.refresh()
         return self.ledger.raft_node.read(read)
 
-    def scan(self, after: RowKey, with_notes: bool) -> Page:
+    def scan(self, after: RowKey) -> Page:
         """Return the next rows of one kind and group. Those of pins include tombstones."""
         catalog = self.catalog
 
         def read_pins() -> list[Row]:
             pins = catalog.catalog.bucket(PIN_GROUPS.index(after.bucket))
-            rows = (pin_row(it if with_notes else it._replace(notes=None)) for it in pins)
+            rows = map(pin_row, pins)
             return sorted(row for row in rows if row.row_key > after)[:PAGE_ROWS]
 
         if after.kind == PIN and after.bucket in PIN_GROUPS:

@@ -38,7 +38,7 @@ class Follow(NamedTuple):
     """Rows without values: those to look up, or the one after which to scan."""
     lag_ms: Number = 0
     knows_notes: bool = False
-    """An older mirror rejects a pin that has notes."""
+    """A source of 0.10.0 sends pins without their notes unless this is set. Later ones ignore it."""
     coverage: Coverage | None = None
 
 

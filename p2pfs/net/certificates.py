@@ -169,7 +169,7 @@ def issue_client(
 
 
 def units_for(role: str | Limit) -> list[str]:
-    """Return a client's organizational units. To 0.9.0, those of a limit are unknown roles, which have no rights."""
+    """Return a client's organizational units. Those of a limit are no roles, and give no rights by themselves."""
     return [rights.ROLE_PREFIX + it for it in ([role] if isinstance(role, str) else role.words())]
 
 

@@ -130,7 +130,7 @@ def request_join(token: InvitationToken, name: str) -> JoinResponse:
     with contextlib.closing(connection):
         sent = connection.call(JOIN, JoinRequest(wire.VERSION, name))
     response = checked_response(sent)
-    if not sent.listeners:  # a guest may not send HELLO, and this field came after `runs`
+    if sent.has_auto_https is None:
         raise errors.Refused(too_old_message(token.address))
     fingerprints = [certificates.derive_authority(secret).fingerprint[:CLUSTER_DIGITS] for secret in response.secrets]
     if token.cluster not in fingerprints:

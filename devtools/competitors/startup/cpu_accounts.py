@@ -13,10 +13,7 @@ from typing import Any
 
 import greenlet
 
-POOLS = (
-    ("p2pfs.green", "NativePool", "run"), ("p2pfs.disks.set.disk_queue", "DiskQueue", "submit"),
-    ("p2pfs.store.disks.disk_queue", "DiskQueue", "submit"),  # in 0.9.0
-)
+POOLS = ("p2pfs.green", "NativePool", "run"), ("p2pfs.disks.set.disk_queue", "DiskQueue", "submit")
 _INSTANCE = re.compile(r"[-/:. ](node-|[0-9]|[a-z0-9]{30}).*")
 _HANDLER = re.compile(r"/handlers/(?!verb_table)|/p2pfs/(pins|admin)/|/block_server|/gateway/http/streaming")
 

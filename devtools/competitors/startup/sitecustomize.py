@@ -4,8 +4,7 @@ import os
 import sys
 
 if os.environ.get("BENCH_WITHOUT_SHA"):
-    for package in ("formats", "core"):  # the second is that of 0.9.0
-        sys.modules[f"p2pfs.{package}.ipld._sha256"] = None  # type: ignore[assignment]  # its import then fails
+    sys.modules["p2pfs.formats.ipld._sha256"] = None  # type: ignore[assignment]  # its import then fails
 if folder := os.environ.get("BENCH_PROFILE"):
     from cpu_accounts import Accounts
 

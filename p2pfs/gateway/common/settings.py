@@ -1,7 +1,7 @@
 """The settings that a node sends to its gateway processes, as a line of JSON at their start and after each change."""
 
 from collections.abc import Sequence
-from typing import Any, NotRequired, TypedDict
+from typing import Any, TypedDict
 
 
 class OidcSettings(TypedDict, total=False):
@@ -36,8 +36,8 @@ class GatewaySettings(TypedDict):
     tls_cert: str
     tls_key: str
     tls_pem: str
-    auto_https: NotRequired[dict[str, str]]
-    """The chain and key for each host name. A node of 0.9.0 omits it."""
+    auto_https: dict[str, str]
+    """The chain and key for each host name."""
     log_level: str
     log_format: str
     access_log: str

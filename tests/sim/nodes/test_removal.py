@@ -219,7 +219,7 @@ def test_a_replica_stays_while_its_pin_is_on_the_other_side_of_a_partition(folde
     cluster.settle()
     with contextlib.ExitStack() as stack:
         before(a.engine.catalog, "publish", lambda: stack.enter_context(cluster.partition([a, b])))
-        with pytest.raises(errors.TooFewNodes):  # but the pin stays, and a node of 0.9.0 would acknowledge it
+        with pytest.raises(errors.TooFewNodes):  # but the pin stays
             store(a, content, "new")
         gevent.sleep(20)
         pass_time(HOUR_S + MINUTE_S)

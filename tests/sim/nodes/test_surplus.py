@@ -130,7 +130,7 @@ def test_a_replica_stays_while_fewer_than_write_quorum_members_have_its_pin(fold
     cluster.settle()
     with contextlib.ExitStack() as stack:
         before(a.engine.catalog, "publish", lambda: stack.enter_context(cluster.partition([a, b])))
-        with pytest.raises(errors.TooFewNodes):  # but the pin stays, and a node of 0.9.0 would acknowledge it
+        with pytest.raises(errors.TooFewNodes):  # but the pin stays
             store(a, content, "new", replicas=2)
         gevent.sleep(20)
         pass_time(HOUR_S + MINUTE_S)

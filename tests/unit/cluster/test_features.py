@@ -27,7 +27,7 @@ def test_each_feature_is_in_this_version_and_not_in_the_last_release():
 
 
 def test_versions_are_compared_as_numbers():
-    versions = ["0.1.0", "0.9.0", "0.9.12", "0.10.0", "0.11.0", "0.100.0", "1.0rc1", ""]
+    versions = ["0.1.0", "0.9.0", "0.9.12", "0.10.0", "0.11.0", "0.100.0", "1.0rc1", "", "no number"]
     assert [it for it in versions if is_too_old(it)] == ["0.1.0", "0.9.0", "0.9.12"]
 
 
