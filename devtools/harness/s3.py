@@ -45,7 +45,7 @@ def make_key(control: Path, access: str = ACCESS, role: str = "admin", bucket: s
     with NodeClient(str(control)) as client:
         try:
             send_raw(client, "KEYS", body={"do": "create-restricted", **key})
-        except errors.UsageError:  # the early releases in tests/released
+        except (errors.ProtocolError, errors.UsageError):  # the early releases in tests/released
             send_raw(client, "KEYS", body={"do": "new", **key})
 
 
