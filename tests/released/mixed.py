@@ -1,8 +1,9 @@
-"""A cluster with buckets whose nodes run a release or this tree. It uses only requests supported since e02f8ee."""
+"""A cluster with buckets whose nodes run a release or this tree."""
 
 import contextlib
 import functools
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -24,7 +25,7 @@ def use(node: Node, tree: Path | None) -> None:
 
 
 def upgrade_all(cluster: Cluster) -> None:
-    """Stop all nodes and start them with this tree, which is the only way from a release before 0.9.0."""
+    """Stop all nodes and start them with this tree, which is the only way from a release before the last."""
     for node in cluster:
         assert node.stop() == 0
         use(node, None)
@@ -32,11 +33,11 @@ def upgrade_all(cluster: Cluster) -> None:
     cluster.start()
 
 
-def own_cli(node: Node, *args: str, input: str = "") -> str:
-    """Run the command of the node's own version, since today's needs 0.9.0. Return its output."""
+def own_cli(node: Node, *args: str, input: str = "", exit_code: int = 0) -> str:
+    """Run the command of the node's own version, since today's needs the last release. Return its output."""
     command = [sys.executable, node.program.with_name("p2pfs-cli"), f"--node={node.control}", *args]
     done = subprocess.run(command, input=input, capture_output=True, text=True, timeout=WAIT_S, check=False)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == exit_code, done.stderr
     return done.stdout
 
 
@@ -49,6 +50,12 @@ def keep_way_back(node: Node) -> None:
 def s3(*nodes: Node) -> S3Client:
     """Return an S3 client for these nodes."""
     return S3Client([int(node.options["s3.listen"].rpartition(":")[2]) for node in nodes])
+
+
+def served(node: Node, outcome: str = "OK") -> set[str]:
+    """Return the verbs of the requests that have ended with this outcome, which is a regular expression."""
+    with Client(node.control) as client:
+        return set(re.findall(rf'^p2pfs_requests_total{{outcome="{outcome}",verb="(.*)"}}', client.metrics(), re.M))
 
 
 class MixedCluster(Cluster):
@@ -82,7 +89,7 @@ class MixedCluster(Cluster):
         return {voter.partition("/")[0] for voter in json.loads(self._request(node, "BOOTSTRAP"))["voters"]}
 
     def leader(self) -> Node:
-        """Wait for a leader and return it. Old nodes give a read index only as the leader; new ones relay it."""
+        """Wait for a leader that serves reads, and return it."""
         def find() -> Node | None:
             for node in self.running():
                 with contextlib.suppress(errors.Unreachable):

@@ -11,7 +11,7 @@ from p2pfs.ledger.raft.messages import from_wire, to_wire
 from p2pfs.ledger.verbs import Learner, LedgerUpdate, Outcomes, Proposal, ReadIndex
 from p2pfs.protocol import wire
 
-VERBS = ("KEEP", "LEARN", "NEWEST", "ENTER", "FOUND")
+VERBS = ("RAFTMESSAGE", "CATCHUP", "READINDEX", "PROPOSE", "BOOTSTRAP")
 
 
 class Codec(NamedTuple):
@@ -21,26 +21,15 @@ class Codec(NamedTuple):
     format: Callable[[Any], bytes]
 
 
-def _format_update(fields: tuple[Any, ...]) -> bytes:
-    """Encode a LEARN response from a plain tuple, since e02f8ee has no class for it."""
-    return LedgerUpdate(*fields).to_body()
-
-
-def _parse_learner(body: bytes) -> dict[str, Any]:
-    """Return the fields that were sent, as the parser has understood them. It would add the later ones."""
-    fields = wire.parse_json(wire.decode_body(Learner, body).to_body(), dict)
-    return {name: fields[name] for name in wire.parse_json(body, dict)}
-
-
 CODECS = {
-    "KEEP request": Codec(from_wire, to_wire),
-    "KEEP answer": Codec(from_wire, to_wire),
-    "LEARN request": Codec(_parse_learner, wire.dump_json),
-    "LEARN answer": Codec(lambda body: tuple(LedgerUpdate.from_body(body))[:4], _format_update),
-    "NEWEST answer": Codec(lambda body: tuple(ReadIndex.from_body(body)), lambda it: ReadIndex(*it).to_body()),
-    "ENTER request": Codec(Proposal.from_body, Proposal.to_body),
-    "ENTER answer": Codec(Outcomes.from_body, Outcomes.to_body),
-    "FOUND answer": Codec(lambda body: wire.decode_body(BootstrapReply, body), wire.encode_body),
+    "RAFTMESSAGE request": Codec(from_wire, to_wire),
+    "RAFTMESSAGE answer": Codec(from_wire, to_wire),
+    "CATCHUP request": Codec(lambda body: wire.decode_body(Learner, body), Learner.to_body),
+    "CATCHUP answer": Codec(LedgerUpdate.from_body, LedgerUpdate.to_body),
+    "READINDEX answer": Codec(ReadIndex.from_body, ReadIndex.to_body),
+    "PROPOSE request": Codec(Proposal.from_body, Proposal.to_body),
+    "PROPOSE answer": Codec(Outcomes.from_body, Outcomes.to_body),
+    "BOOTSTRAP answer": Codec(lambda body: wire.decode_body(BootstrapReply, body), wire.encode_body),
 }
 
 

@@ -3,10 +3,9 @@
     .venv/bin/python -m tests.released.record COMMIT
 
 `COMMIT.tar.xz` is a node with content stored in every supported way. `COMMIT.json` describes that content, and has the
-node's responses to commands, clients, HTTP and S3 requests, and members. Its keys and secrets protect nothing. The
-recording of commit 2295955 is smaller: that version had no buckets, versions, preserved modes and times, or write-ahead
-log for small blocks. Locks, policies and HTTP routes are recorded from e02f8ee on. `record_raft` records the Raft
-messages between nodes.
+node's responses to commands, clients, HTTP and S3 requests, and members. Its keys and secrets protect nothing. Earlier
+recordings have what their versions supported. When a verb between members is retired, its requests are deleted
+from them. `record_raft` records the Raft messages between nodes.
 """
 
 import json
@@ -43,10 +42,10 @@ STORES = {
 PRESERVED = {"kept": "--preserve", "kept-by-link": "--preserve --encrypt"}
 """Like STORES, for trees with preserved modes and times."""
 MANY = 12
-"""Number of small files stored at once, so that they are in the write-ahead log."""
+"""Number of small files stored at once, right before the node is killed."""
 OPTIONS = [
     "node.name=node", "node.data_dir=node", "cluster.replicas=1", "cluster.write_quorum=1", "storage.reserve_free=0",
-    f"cluster.tombstone_life={YEARS}", "storage.gc_grace=365d",
+    f"cluster.tombstone_life={YEARS}", "storage.gc_grace=365d", "gateway.auto_https=off",
 ]
 SMALL = "bafkreia4qvxzun7i7fmzscr3u4r52egvs2trvpjplgeht6h6zbxqgov7fi"
 HI = "bafkreiepinbumzepnoln7co5vea4kf3lcctnqolb3u6bvsellgznymt2uq"
@@ -64,7 +63,7 @@ def request(line: str, body: str | None = None, records: str = "") -> str:
 
 
 SMALL_TEXT = lines("small", 400).decode()
-SMALL_BLOCK = f"{SMALL} {len(SMALL_TEXT)}\n{SMALL_TEXT}"
+SMALL_LISTING = f"{SMALL} {len(SMALL_TEXT)}"
 ALBUM = "DIR album\r\nSMALL a%20b 2\r\nhiLINK newest 5\r\na b\r\nFILE c\r\nPART 3\r\nabcPART 0\r\nEND\r\nEND\r\n"
 PIN = {
     "blocks": 1, "cid": SMALL, "created": 1_750_000_000, "name": "told", "origin": "a" * 32, "removed": False,
@@ -76,13 +75,13 @@ GOSSIP = json.dumps({"from": CALLER, "rows": []})
 MEMBER = [
     request(f"HELLO p2pfs/1 {ME} 0123456789abcdef 0"),
     request("DIGESTS"),
-    request(f"BUCKET {partition_of((CID.parse(SMALL), 'small'))}", ""),
+    request(f"DIFFPINS {partition_of((CID.parse(SMALL), 'small'))}", ""),
     request("HAVE check", f"{SMALL}\n{HI}"),
-    request(f"GET {SMALL}"),
-    request(f"GET {HI}"),
-    request("GETS", f"{SMALL}\n{HI}"),
-    request(f"PUT {SMALL}", SMALL_TEXT),
-    request("PUTS", SMALL_BLOCK),
+    request("GETBLOCKS verify", SMALL_LISTING),
+    request("GETBLOCKS search", f"{HI} 2"),
+    request("GETBLOCKS small", f"{SMALL_LISTING}\n{HI} 2"),
+    request("GETBLOCKS run", f"{SMALL_LISTING}\n{HI} 2"),
+    request(f"PUTBLOCKS {len(SMALL_LISTING)}", SMALL_LISTING + SMALL_TEXT),
     request("DISCARD", f"{SMALL} 1"),
     request("PIN", json.dumps([PIN])),
     request("DIGESTS"),  # covers a record written by this version; other nodes compare their digests with these
@@ -256,7 +255,6 @@ def populate(node: ReleasedNode, port: int, http_port: int) -> dict[str, dict[st
     node.start()
     stored["many"] = store(node, "many")
     node.kill()
-    drop_logged_blocks(node.data_dir)
     del stored["lost"]
     return {
         "stored": {ref: content(node.folder / name) for name, ref in stored.items()},
@@ -301,15 +299,6 @@ def fill_buckets(client: S3Client) -> None:
         done("PUT", "/vault", document.encode(), name)
     for key, headers in VAULT.items():
         done("PUT", f"/vault/{key}", key.encode(), **headers)
-
-
-def drop_logged_blocks(data_dir: Path) -> None:
-    """Simulate a power loss by deleting the files of the blocks that are in the write-ahead log."""
-    log = (data_dir / "recent" / "1").read_bytes()
-    lost = [path for path in data_dir.glob("blocks/*/*") if path.stat().st_size and path.read_bytes() in log]
-    assert len(lost) >= MANY
-    for path in lost:
-        path.unlink()
 
 
 def versions(client: S3Client) -> Iterator[str]:

@@ -42,10 +42,13 @@ VOLATILE_HEADERS = frozenset({"connection", "content-length", "date", "server", 
 VOLATILE_FIELDS = frozenset({
     "Message", "RequestId", "address", "addresses", "advice", "audit", "buffers_in_use", "created", "expires",
     "free", "free_bytes", "health", "id", "incarnation", "instance", "is_current", "is_done_once", "last_seen",
-    "live_blocks", "live_bytes", "memory_bytes", "message", "next", "oldest_scrub_s", "reasons", "rows", "rtt_ms",
-    "scrub", "seconds", "time_ms", "token", "until", "uptime_s", "used", "used_bytes", "verdict", "version", "zone",
+    "live_blocks", "live_bytes", "memory_bytes", "message", "next", "oldest_scrub_s", "reasons", "release", "rows",
+    "rtt_ms", "scrub", "seconds", "time_ms", "token", "until", "uptime_s", "used", "used_bytes", "verdict", "version",
+    "zone",
 })
-"""Fields that depend on the time or the machine. Only their type is compared."""
+"""Fields that depend on the time, the version or the machine. Only their type is compared."""
+RETIRED_FIELDS = frozenset({"batches_any_size"})
+"""Fields that the last release sends, but does not read."""
 
 
 class NodeSession:
@@ -180,7 +183,7 @@ def differences(before: Any, now: Any, where: str = "") -> Iterator[str]:
         for name, value in before.items():
             if name in now:
                 yield from differences(value, now[name], f"{where}.{name}")
-            else:
+            elif name not in RETIRED_FIELDS:
                 yield f"{where}.{name} is gone"
     elif isinstance(before, list) and isinstance(now, list) and len(before) == len(now):
         for number, pair in enumerate(zip(before, now, strict=True)):

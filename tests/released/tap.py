@@ -9,7 +9,7 @@ sys.path.insert(0, os.environ["TAP_TREE"])
 import p2pfs.patched  # noqa: F401  before all other imports of the package
 
 # isort: split
-from raft_messages import CODECS, VERBS, meaning
+from raft_messages import CODECS, VERBS, to_json
 
 from p2pfs import daemon
 from p2pfs.net.client_connection import Connection
@@ -21,7 +21,7 @@ def tapped(self, name, *args, body=None, **options):
     response = request(self, name, *args, body=body, **options)
     for kind, data in ((f"{name} request", body), (f"{name} answer", response)):
         if name in VERBS and data:
-            line = {"kind": kind, "bytes": data.decode("latin-1"), "meaning": meaning(CODECS[kind].parse(data))}
+            line = {"kind": kind, "bytes": data.decode("latin-1"), "meaning": to_json(CODECS[kind].parse(data))}
             with open(os.environ["TAP_LOG"], "a") as log:
                 log.write(json.dumps(line) + "\n")
     return response

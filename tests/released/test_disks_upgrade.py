@@ -37,7 +37,7 @@ def test_disks_are_added_in_place_and_prevent_a_downgrade(tmp_path: Path, has_bu
     node.options["s3.listen"] = f"127.0.0.1:{free_port()}"
     use(node, tree)
     with cluster:
-        node.cli("store", "--name=old", "-", input="old" * 1000)
+        own_cli(node, "store", "--name=old", "-", input="old" * 1000)
         if has_bucket:
             make_key(node.control)
             assert s3(node)("PUT", "/bucket").status == s3(node)("PUT", "/bucket/key", b"content").status == 200

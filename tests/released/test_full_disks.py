@@ -1,6 +1,7 @@
 """23ca276 neither announces full disks nor knows those of others. Upgraded nodes spread its stripes again."""
 
 import contextlib
+import json
 import os
 import random
 from pathlib import Path
@@ -11,11 +12,10 @@ from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node
 from devtools.harness.parity import StripeWatch
 from devtools.harness.processes import run
-from p2pfs import Client
 from p2pfs.formats.ipld.cid import CID
 from tests.cluster.trouble.disk_folders import await_state, make_disks
 from tests.cluster.trouble.disks import content
-from tests.released.mixed import upgrade_all, use
+from tests.released.mixed import own_cli, upgrade_all, use
 
 RELEASE = "23ca276d"
 MIB = 1024 * 1024
@@ -30,8 +30,8 @@ pytestmark = [
 
 def store(node: Node, name: str, mebibytes: int = 1) -> dict[CID, bytes]:
     (path := node.folder / name).write_bytes(data := random.Random(name).randbytes(mebibytes * MIB))
-    with Client(str(node.control)) as client:
-        return {client.store(path, chunker="fixed-256KiB").cid: data}
+    stored = json.loads(own_cli(node, "--json", "store", "--chunker=fixed-256KiB", str(path)))
+    return {CID.parse(stored["cid"]): data}
 
 
 def fill(disk: Path) -> None:

@@ -9,9 +9,9 @@ from devtools.harness.cluster import NODE, Cluster, clean_environment, run, wait
 from devtools.harness.s3 import make_key
 from p2pfs import errors
 from p2pfs.metadata_copy.disk_copy import LEDGER
-from tests.cluster.trouble.lost_data_dir import WAIT_S, add_disks, command, lose_data_dir, pins, store
+from tests.cluster.trouble.lost_data_dir import WAIT_S, add_disks, command, lose_data_dir, pins
 from tests.cluster.trouble.old_data_dir import back_up, put_back, run_as_printed
-from tests.released.mixed import s3, use
+from tests.released.mixed import own_cli, s3, use
 
 RELEASE = "23ca276"
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_in_history(RELEASE), reason=f"git has no commit {RELEASE}")]
@@ -30,7 +30,7 @@ def test_copies_of_an_earlier_version(tmp_path: Path, accident: str) -> None:
         # That version starts the journal of a new ledger up to a second later, and not at a stop.
         wait_until((node.data_dir / LEDGER).exists, WAIT_S, "the ledger has a journal to copy")
         backup = back_up(cluster, node)
-        store(node, "late")
+        own_cli(node, "store", "--name=late", "-", input="late")
         assert s3(node)("PUT", "/bucket").status == s3(node)("PUT", "/bucket/key", b"content").status == 200
         assert node.stop() == 0
 

@@ -1,22 +1,22 @@
-"""A member that is older than release 0.9.0 is kept out, whichever side connects, and both operators learn why."""
+"""A member that is older than the last release is kept out, whichever side connects, and both operators learn why."""
 
 from pathlib import Path
 
 import pytest
 
 from devtools.harness.block_copies import block_copies
-from devtools.harness.checkout import VERSION_0_8, VERSION_0_9, checkout, is_in_history
+from devtools.harness.checkout import LAST_RELEASE, VERSION_0_8, VERSION_0_9, checkout, is_in_history
 from devtools.harness.cluster import NODE, Cluster, Node, clean_environment, free_port, run, wait_until
 from devtools.harness.raft import reasons
-from tests.released.mixed import WAIT_S, MixedCluster, s3, use
+from devtools.harness.s3 import make_key
+from p2pfs import errors
+from tests.released.mixed import WAIT_S, MixedCluster, own_cli, s3, use
 
-EARLY_0_9 = "3643d80e"
-"""It calls itself 0.9.0, and lacks STOW and TAKES."""
-REFUSAL = "runs a p2pfs older than release 0.9.0"
+REFUSAL = "runs a p2pfs older than release 0.10.0"
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_in_history(VERSION_0_8), reason="git lacks the releases")]
 
 
-@pytest.fixture(scope="module", params=[VERSION_0_8, EARLY_0_9], ids=["0.8", "early-0.9"])
+@pytest.fixture(scope="module", params=[VERSION_0_8, VERSION_0_9], ids=["0.8", "0.9"])
 def tree(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return checkout(request.param, tmp_path_factory.mktemp("release") / "tree")
 
@@ -50,13 +50,15 @@ def test_neither_finds_the_other_by_a_seed(tree: Path, tmp_path: Path, caller: s
         cluster.close()
 
 
-def test_a_voter_that_was_left_behind_is_out_until_it_is_upgraded(tree: Path, tmp_path: Path) -> None:
-    """The member of 0.9.0 still talks to it, and so passes on its rows and answers indirect probes for it."""
-    release = checkout(VERSION_0_9, tmp_path / "release")
+def test_a_voter_that_was_left_behind_is_out_until_it_is_upgraded(tmp_path: Path) -> None:
+    """The member of the last release still talks to it, and so passes on its rows and answers probes for it."""
+    tree, release = checkout(VERSION_0_9, tmp_path / "tree"), checkout(LAST_RELEASE, tmp_path / "release")
     with MixedCluster(tmp_path, 3, tree) as cluster:
         new, between, old = cluster
-        cluster.bootstrap(old)
-        assert s3(old)("PUT", "/bucket/key", b"content").status == 200
+        make_key(old.control)
+        assert s3(old)("PUT", "/bucket").status == s3(old)("PUT", "/bucket/key", b"content").status == 200
+        for node in cluster:
+            wait_until(lambda node=node: len(node.status()["ledger"]["voters"]) == 3, WAIT_S, "three voters")
         assert new.stop() == between.stop() == 0
         use(new, None)
         use(between, release)
@@ -71,7 +73,7 @@ def test_a_voter_that_was_left_behind_is_out_until_it_is_upgraded(tree: Path, tm
         assert between.stop() == 0
         before = shared_blocks(new, old)
         for node in (new, old):
-            assert node.cli("store", "--name=apart", "-", input=node.name * 1000, check=False).returncode
+            own_cli(node, "store", "--name=apart", "-", input=node.name * 1000, exit_code=errors.TooFewNodes.exit_code)
         assert shared_blocks(new, old) == before
 
         assert old.stop() == 0

@@ -13,13 +13,13 @@ from typing import Any
 
 import pytest
 
-from devtools.harness.checkout import checkout, is_in_history
+from devtools.harness.checkout import LAST_RELEASE, checkout, is_in_history
 from devtools.harness.cluster import ROOT, clean_environment
 from devtools.harness.s3 import make_key
 from p2pfs import Client
-from tests.released.mixed import WAIT_S, MixedCluster, s3
+from tests.cluster.encryption.sse_requests import ENCRYPTION, rule
+from tests.released.mixed import WAIT_S, MixedCluster, s3, served
 
-RELEASE = "fb999b7c"
 TAGS = b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
 COMMANDS = """
 store --name=tree tree; id tree; get tree got; get --update tree got; diff tree ./got; ls; ls tree; ls --versions tree
@@ -30,6 +30,7 @@ token --role=read; invite; grant --role=read --output=granted reader; s3 mb othe
 s3 kms new key; s3 kms ls; s3 kms rotate key; s3 kms export keys; s3 kms import keys; s3 quota bucket; s3 parity bucket
 ls s3://; ls --versions s3://bucket; stat s3://bucket/a; snapshot bucket
 s3 export --metadata-only backup; ledger conflicts
+du; store --name=folder/tree tree; ls folder/; cp tree s3://bucket/copy/
 """
 
 pytestmark = pytest.mark.slow
@@ -75,9 +76,9 @@ def session(tree: Path, folder: Path, node_tree: Path | None = None) -> set[str]
 
 @pytest.fixture(scope="module")
 def release(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    if not is_in_history(RELEASE):
-        pytest.skip(f"git has no commit {RELEASE}")
-    return checkout(RELEASE, tmp_path_factory.mktemp("release") / "tree")
+    if not is_in_history(LAST_RELEASE):
+        pytest.skip(f"git has no commit {LAST_RELEASE}")
+    return checkout(LAST_RELEASE, tmp_path_factory.mktemp("release") / "tree")
 
 
 @pytest.fixture(scope="module")
@@ -85,7 +86,7 @@ def released(release: Path, tmp_path_factory: pytest.TempPathFactory) -> set[str
     return session(release, tmp_path_factory.mktemp("old"))
 
 
-def test_an_update_fetches_whole_leaves_from_a_node_of_the_release(release: Path, tmp_path: Path) -> None:
+def test_an_update_fetches_only_changes_from_a_node_of_the_release(release: Path, tmp_path: Path) -> None:
     old, leaf_bytes = random.Random(0).randbytes(3 << 20), 1 << 20
     (tmp_path / "copy").write_bytes(old)
     (tmp_path / "file").write_bytes(new := bytes(8) + old[8:])
@@ -96,7 +97,7 @@ def test_an_update_fetches_whole_leaves_from_a_node_of_the_release(release: Path
         node.cli("store", str(tmp_path / "file"))
         node.cli("grant", "--role=read", "--expires=1h", f"--output={tmp_path / 'tls'}", "tester")
         with Client(node.address, tls_dir=tmp_path / "tls") as remote:
-            assert remote.get("file", tmp_path / "copy", update=True).fetched_bytes == leaf_bytes
+            assert remote.get("file", tmp_path / "copy", update=True).fetched_bytes < leaf_bytes // 10
     assert (tmp_path / "copy").read_bytes() == new
 
 
@@ -105,13 +106,32 @@ def test_commands_keep_their_exit_codes_and_fields(released: set[str], tmp_path:
 
 
 def test_the_commands_of_the_release_work_with_this_node(release: Path, released: set[str], tmp_path: Path) -> None:
-    lost = released - session(release, tmp_path, ROOT)
-    assert lost <= {"s3 import backup: exits with 0"}  # it skips some rows of this node's export
+    assert not released - session(release, tmp_path, ROOT)
 
 
 def test_these_commands_work_with_a_node_of_the_release(release: Path, released: set[str], tmp_path: Path) -> None:
-    lost = released - session(ROOT, tmp_path, release)
-    assert lost <= {"s3 export --metadata-only backup: exits with 0"}  # it warns that the pins are missing
+    assert not released - session(ROOT, tmp_path, release)
+
+
+@pytest.mark.parametrize("is_client_old", [True, False])
+def test_objects_are_stored_across_releases(release: Path, tmp_path: Path, is_client_old: bool) -> None:
+    """A client of 0.10.0 sends OBJECT for the plain bucket, and OBJECTWITHKEY for the encrypted one."""
+    client, server = (release, ROOT) if is_client_old else (ROOT, release)
+    (path := tmp_path / "file").write_bytes(content := random.Random(0).randbytes(100_000))
+    path.chmod(0o644)  # a private file takes another verb
+    cluster = MixedCluster(tmp_path, 1, server)
+    (node,) = cluster
+    node.options |= {"cluster.replicas": "1", "cluster.write_quorum": "1"}
+    with cluster:
+        make_key(node.control)
+        assert s3(node)("PUT", "/plain").status == s3(node)("PUT", "/encrypted").status == 200
+        assert s3(node)("PUT", "/encrypted", rule("<SSEAlgorithm>AES256</SSEAlgorithm>"), ENCRYPTION).status == 200
+        for bucket in ("plain", "encrypted"):
+            command = [sys.executable, client / "bin/p2pfs-cli", f"--node={node.control}", "store"]
+            subprocess.run([*command, f"--name=s3://{bucket}/", path], timeout=WAIT_S, check=True)
+            assert s3(node)("GET", f"/{bucket}/file").body == content
+        sent = served(node) & {"OBJECT", "OBJECTWITHKEY", "LINKOBJECT"}
+        assert sent == ({"OBJECT", "OBJECTWITHKEY"} if is_client_old else {"LINKOBJECT"})
 
 
 @pytest.mark.parametrize("is_client_old", [True, False])
@@ -133,7 +153,6 @@ def test_share_links_work_across_releases(release: Path, tmp_path: Path, is_clie
     with cluster:
         cli("store", "--name=tree", "tree")
         cli("get", link := json.loads(cli("share", "tree"))["url"], "got")
-        if not is_client_old:
-            (tmp_path / "got/large").write_bytes(files["large"][:-1])
-            assert json.loads(cli("get", "--update", link, "got"))["same"] == 2
+        (tmp_path / "got/large").write_bytes(files["large"][:-1])
+        assert json.loads(cli("get", "--update", link, "got"))["same"] == 2
     assert {name: (tmp_path / "got" / name).read_bytes() for name in files} == files

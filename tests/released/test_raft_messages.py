@@ -1,6 +1,6 @@
-"""Raft messages recorded from a release parse to the same values, and encode to the same bytes.
+"""Raft messages recorded from the last release parse to the same values, and encode to the same bytes.
 
-`record_raft` makes the recordings.
+`record_raft` makes the recording.
 """
 
 import json
@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.checkout import LAST_RELEASE
 from tests.released.raft_messages import CODECS, is_compatible, to_json
 
-RECORDS = {path.stem: json.loads(path.read_text()) for path in sorted(Path(__file__).parent.glob("raft/*.json"))}
+RECORDED = json.loads((Path(__file__).parent / f"raft/{LAST_RELEASE}.json").read_text())
 
 
 @pytest.mark.parametrize("kind", CODECS)
-@pytest.mark.parametrize("commit", RECORDS)
-def test_recorded_messages_round_trip(commit: str, kind: str) -> None:
-    messages = [message for message in RECORDS[commit] if message["kind"] == kind]
+def test_recorded_messages_round_trip(kind: str) -> None:
+    messages = [message for message in RECORDED if message["kind"] == kind]
     assert messages
     for message in messages:
         data = message["bytes"].encode("latin-1")
@@ -25,6 +25,6 @@ def test_recorded_messages_round_trip(commit: str, kind: str) -> None:
         assert CODECS[kind].format(parsed) == data
 
 
-def test_e02f8ee_was_recorded_with_every_kind_of_message_between_voters() -> None:
-    heads = [json.loads(it["bytes"].partition("\n")[0]) for it in RECORDS["e02f8ee"] if it["kind"].startswith("KEEP")]
+def test_every_kind_of_message_between_voters_was_recorded() -> None:
+    heads = [json.loads(it["bytes"].partition("\n")[0]) for it in RECORDED if it["kind"].startswith("RAFTMESSAGE")]
     assert {head["kind"] for head in heads} == {"ask", "vote", "append", "answer", "stand"}

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from devtools.harness.checkout import LAST_RELEASE
 from devtools.harness.cluster import CLI, Node, free_port, run, wait_until
 from devtools.harness.s3 import S3Client
 from p2pfs import Client
@@ -49,7 +50,7 @@ def parser_for(shape: type[Any]) -> Callable[[Any], object]:
 READERS: dict[str, tuple[Callable[[Any], object] | None, Callable[[Any], object] | None]] = {
     "HELLO": (None, parser_for(Hello)),
     "HEALTH": (None, lambda response: decode_body(NodeHealth, json.dumps(response).encode())),
-    "PING": (None, parser_for(Table)), "MEMBERS": (None, parser_for(Table)), "BUCKET": (each(Pin.from_wire), None),
+    "PING": (None, parser_for(Table)), "MEMBERS": (None, parser_for(Table)), "DIFFPINS": (each(Pin.from_wire), None),
     "READ": (None, parser_for(ReadEnd)), "LIST": (each(parser_for(Entry)), None),
     "STAT": (None, parser_for(Stat)),
     "EXPLAIN": (each(parser_for(Placement)), parser_for(Explanation)),
@@ -91,7 +92,7 @@ def running(commit: str, folder: Path, s3_port: int, http_port: int) -> Iterator
         archive.extractall(folder)
     node = Node(folder, "node", {
         "cluster.secret_file": str(folder / "secret"), "s3.listen": f"127.0.0.1:{s3_port}",
-        "gateway.listen": f"127.0.0.1:{http_port}",
+        "gateway.listen": f"127.0.0.1:{http_port}", "s3.master_key_file": str(folder / "master-keys"),
     })
     node.config = folder / "node.ini"
     try:
@@ -152,13 +153,11 @@ def test_an_upload_that_e02f8ee_began_is_completed_after_a_crash_and_a_collectio
 
 @pytest.mark.parametrize("verb", READERS)
 def test_recorded_responses_can_be_parsed(verb: str) -> None:
-    """Fields added since the release must have defaults."""
-    for commit, record in RECORDS.items():
-        recorded = [
-            recorded for _, text, recorded in record["talk"] if text.startswith(f"{verb} ") or text == f"{verb}\r\n"
-        ]
-        assert recorded, commit
-        for parts, *last in recorded:
-            for read, response in zip(READERS[verb], [parts, *last], strict=False):
-                if last and read is not None:
-                    read(response)
+    """Fields added since the last release must have defaults."""
+    talk = RECORDS[LAST_RELEASE]["talk"]
+    recorded = [response for _, text, response in talk if text.startswith(f"{verb} ") or text == f"{verb}\r\n"]
+    assert recorded
+    for parts, *last in recorded:
+        for read, response in zip(READERS[verb], [parts, *last], strict=False):
+            if last and read is not None:
+                read(response)

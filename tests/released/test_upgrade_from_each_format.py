@@ -1,17 +1,16 @@
 """Three nodes that use a released format are stopped, upgraded and started, and all content is readable."""
 
-import io
 import random
 from pathlib import Path
 
 import pytest
 
 from devtools.harness.block_copies import block_copies
-from devtools.harness.checkout import checkout, is_in_history
+from devtools.harness.checkout import VERSION_0_9, VERSION_0_10, checkout, is_in_history
 from devtools.harness.cluster import Cluster, Node, free_port, wait_until
 from devtools.harness.s3 import make_key
 from p2pfs import Client
-from tests.released.mixed import WAIT_S, s3, upgrade_all, use
+from tests.released.mixed import WAIT_S, own_cli, s3, upgrade_all, use
 
 RELEASES = {
     "2295955": "",  # data directory 1, catalog 1
@@ -23,6 +22,8 @@ RELEASES = {
     "7a3719f": "buckets disks parity encryption",  # the last of 0.2: gaps, starts.jsonl, indexes, copies of metadata
     "f0f7a4e": "buckets disks parity encryption",  # the last without packs: block index 1, the write-ahead log
     "5b7d594": "buckets disks parity encryption",  # data directory 9 to 16, packs, and no cut leaves
+    VERSION_0_9: "buckets disks parity encryption cuts",  # data directory 17 to 32, block index 2
+    VERSION_0_10: "buckets disks parity encryption cuts large-records",  # data directory 41 to 64, block index 3
 }
 """What is used with each release. A new format in docs/internals/STORE.md needs a row."""
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -57,8 +58,8 @@ def test_content_is_readable_after_the_upgrade(release: str, tmp_path: Path) -> 
 
     def write(node: Node) -> None:
         name, data = f"file-{len(stored)}", random.Random(len(stored)).randbytes(2_800_000)
-        with Client(str(node.control)) as client:
-            client.store(io.BytesIO(data), name=name)
+        (tmp_path / name).write_bytes(data)
+        own_cli(node, "store", str(tmp_path / name))
         if "buckets" in uses:  # an election may be under way
             wait_until(lambda: s3(node)("PUT", f"/bucket/{name}", data, headers=headers).status == 200, WAIT_S, "a PUT")
         stored[name] = data
@@ -81,12 +82,13 @@ def test_content_is_readable_after_the_upgrade(release: str, tmp_path: Path) -> 
             read_all(node)
         cluster[0].cli("disk", "upgrade")
         if "parity" in uses:
-            assert cluster[0].json("convert", "--parity=2+1", "--wait", timeout=WAIT_S)[-1]["changed"]
+            changed = cluster[0].json("convert", "--parity=2+1", "--wait", timeout=WAIT_S)[-1]["changed"]
+            assert bool(changed) == ("cuts" not in uses), "it cuts the leaves that the release could not"
         folders = [it.parent for it in tmp_path.glob("*/blocks")]
         wait_until(lambda: all(it.header or it.size > 65536 for it in block_copies(*folders)), WAIT_S, "all is packed")
         for node in cluster:
             read_all(node)
             node.cli("audit", "--wait")
         wait_until(lambda: all(it.status()["verdict"] == "healthy" for it in cluster), WAIT_S, "all are healthy")
-        assert any(tmp_path.glob("*-disk-*/blocks/*/*")) == ("disks" in uses)
+        assert any(tmp_path.glob("*-disk-*/blocks/*/*")) == ("disks" in uses and "large-records" not in uses)
         assert bool(cluster[0].status()["stripes"]["stripes"]) == ("parity" in uses)
