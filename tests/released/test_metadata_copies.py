@@ -30,7 +30,7 @@ def test_copies_of_an_earlier_version(tmp_path: Path, accident: str) -> None:
         # That version starts the journal of a new ledger up to a second later, and not at a stop.
         wait_until((node.data_dir / LEDGER).exists, WAIT_S, "the ledger has a journal to copy")
         backup = back_up(cluster, node)
-        own_cli(node, "store", "--name=late", "-", input="late")
+        own_cli(node, "store", "--name=late", "-", input="late" * 1000)
         assert s3(node)("PUT", "/bucket").status == s3(node)("PUT", "/bucket/key", b"content").status == 200
         assert node.stop() == 0
 
