@@ -23,6 +23,7 @@ _SIZES |= {unit[:length].lower(): factor for unit, factor in _BINARY.items() for
 _DURATIONS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 _INPUT_UNITS_MS = _DURATIONS_MS | {"": 1000, "w": 7 * 86_400_000, "min": 60_000, "sec": 1000}
 """Units accepted on input. Fewer are printed, because older nodes parse our output and do not know them all."""
+DURATION_UNITS = tuple(filter(None, _INPUT_UNITS_MS))
 # Match more digits than any valid value has, to distinguish "too large" from "not a number".
 _NUMBER = re.compile(r"([0-9]{1,1000}(?:\.[0-9]{1,9})?) ?([A-Za-z]{0,3})")
 _BILLION = 10**9

@@ -22,7 +22,7 @@ from p2pfs.cluster.verbs import Table
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.json_records import encode
-from p2pfs.formats.version_refs import DatedRef, ShortCid
+from p2pfs.formats.version_refs import AgedRef, DatedRef, ShortCid
 from p2pfs.health import console_verbs
 from p2pfs.health.console_verbs import Traffic
 from p2pfs.health.verbs import NodeHealth
@@ -264,6 +264,9 @@ def parse_version(data: bytes) -> None:
     if dated := DatedRef.parse(text):
         first_s, last_s = dated.period()
         assert last_s - first_s in (0, 59, 86399) and dated.head + dated.path == text
+    for aged in AgedRef.all_in(text, len(text)):
+        first_s, last_s = aged.at(now_s=2e9).period()
+        assert 0 <= first_s == last_s <= 2e9 and aged.head + aged.path == text
 
 
 def check_ref(parsed: resolve_ref.ResolvedRef) -> None:

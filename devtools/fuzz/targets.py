@@ -139,7 +139,7 @@ TARGETS: dict[str, Target] = {
         ),
         Target(
             "version", messages.parse_version, (UsageError,), max_bytes=1024,
-            words=("bafy", "Qm", "...", "a@2026-12-24", "T10:15", ":00", "Z", "+01:00", "/", *_CIDS),
+            words=("bafy", "Qm", "...", "a@2026-12-24", "T10:15", ":00", "Z", "+01:00", "@3w", ".5", "/", *_CIDS),
         ),
         # mirrors
         Target("mirror-follow", partial(decode_body, Follow), (ProtocolError,), words=(*Follow._fields, *_JSON)),

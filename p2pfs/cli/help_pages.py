@@ -49,6 +49,7 @@ EXAMPLES = {
 """,
     "diff": """\
   p2pfs-cli diff photos@2026-12-24 photos             what changed since that day
+  p2pfs-cli diff photos@3w photos                     or in the last three weeks
   p2pfs-cli diff photos ~/photos                      what changed since the last store
 """,
     "stat": """\

@@ -370,6 +370,7 @@ REF, the name of something stored:
   bafy...                   a CID                  bafy.../docs/a.txt   a path inside it
   photos                    a pin's name           photos/2024/a.jpg    a path inside it
   photos@2026-12-24         the newest version at the end of that day; also @2026-12-24T18:30, and /path
+  photos@3w                 the newest version three weeks ago; also @90m, @2d, and /path. Not for rm or restore
   bafy...tkabd4             a version as ls prints it, or the start of its CID; /path may follow
   sha256:9f86d081...        the SHA-256 of a stored file; a line of sha256sum output also works
   BUCKET/KEY                an S3 object; if a pin has that name too, write s3://BUCKET/KEY or p2pfs://NAME

@@ -17,7 +17,7 @@ lazy import tempfile
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.version_refs import PIN_SCHEME
+from p2pfs.formats.version_refs import PIN_SCHEME, without_age
 from p2pfs.local.node_files import check_not_of_node
 lazy from p2pfs import units
 
@@ -71,8 +71,9 @@ def is_safe_name(name: str) -> bool:
 
 
 def without_date(ref: str) -> str:
-    """Return the name in `NAME@DATE`, or any other REF as it is."""
-    return re.sub(r"@\d{4}-\d\d-\d\d[^/@]*$", "", ref)
+    """Return the name in `NAME@DATE` or `NAME@AGE`, or any other REF as it is."""
+    name = re.sub(r"@\d{4}-\d\d-\d\d[^/@]*$", "", ref)
+    return without_age(ref) if name == ref else name
 
 
 def name_for(ref: str, cid: CID, pins: list[str]) -> str:

@@ -1,10 +1,11 @@
-"""Parses the REFs that name a version of a pin by a part of its CID or by a date (docs/internals/PROTOCOL.md)."""
+"""Parses the REFs that name a version of a pin by a part of its CID, a date or an age (docs/internals/PROTOCOL.md)."""
 
 import re
 from typing import NamedTuple
 lazy import calendar
+lazy import datetime
 
-from p2pfs import errors
+from p2pfs import errors, units
 from p2pfs.formats.ipld.cid import CID, MAX_CID_BYTES, base32_bits, base58_bytes
 
 PIN_SCHEME = "p2pfs://"
@@ -25,6 +26,8 @@ _DATE = re.compile(
     re.ASCII | re.DOTALL,
 )
 """A time needs its colons, so that the name of a missing snapshot, BUCKET@2026-12-24T101500Z, is not read as a date."""
+_AGE = re.compile(rf"(?<=.)@([0-9]+(?:\.[0-9]{{1,9}})? ?(?:{'|'.join(units.DURATION_UNITS)}))(?=/|\Z)", re.DOTALL)
+"""An age needs its unit: `model@3` looks like a third version, and not like three seconds."""
 
 
 class ShortCid(NamedTuple):
@@ -82,6 +85,8 @@ class DatedRef(NamedTuple):
     """Year, month and day, and as far as given hour, minute and second."""
     zone: str
     """`Z`, an offset such as `+01:00`, or empty."""
+    is_relative: bool = False
+    """Whether it was written as an age, so that the same text means a later date each time."""
 
     @classmethod
     def parse(cls, ref: str) -> DatedRef | None:
@@ -111,3 +116,29 @@ class DatedRef(NamedTuple):
         """Return the REF with the time zone that is `offset_s` ahead of UTC."""
         hours, minutes = divmod(abs(offset_s) // 60, 60)
         return f"{self.head}{'-' if offset_s < 0 else '+'}{hours:02}:{minutes:02}{self.path}"
+
+
+class AgedRef(NamedTuple):
+    """`NAME@AGE[/path]`, where the age is a duration such as `3w`. The other fields are as in `DatedRef`."""
+
+    name: str
+    head: str
+    path: str
+    age: str
+
+    @classmethod
+    def all_in(cls, ref: str, max_name_chars: int) -> list[AgedRef]:
+        """Return each way to read the REF, the longest name first. In `icons@2d/logo@3w`, either may be the age."""
+        matches = [match for match in _AGE.finditer(ref) if match.start() <= max_name_chars]
+        return [cls(ref[: match.start()], ref[: match.end()], ref[match.end() :], match[1]) for match in matches[::-1]]
+
+    def at(self, now_s: float) -> DatedRef:
+        """Return the second that the age means at a Unix time. Raises UsageError if it is over a hundred years."""
+        then_s = max(0.0, now_s - units.parse_duration(self.age))
+        then = datetime.datetime.fromtimestamp(int(then_s), datetime.UTC)
+        return DatedRef(self.name, self.head, self.path, then.timetuple()[:6], "Z", is_relative=True)
+
+
+def without_age(ref: str) -> str:
+    """Return the name in `NAME@AGE`, or any other REF as it is."""
+    return next((aged.name for aged in AgedRef.all_in(ref, len(ref)) if not aged.path), ref)
