@@ -5,12 +5,13 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from p2pfs import errors
+from p2pfs import errors, units
 from p2pfs.buckets.names import is_utf8
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.version_refs import DatedRef, ShortCid
+from p2pfs.pins.search.version_by_age import date_of_age
 
 MAX_CANDIDATES = 10
 """The number of candidates that a refusal lists."""
@@ -49,6 +50,14 @@ def find_version(
         if short.end:
             hint = "" if removed else "; inside a directory, give the path instead"
             raise errors.NotFound(f"{head!r}: no {'removed ' * removed}pin has such a CID{hint}")
+    dated = _date_in(catalog, ref) or date_of_age(catalog, ref)
+    if dated is None:
+        return None
+    pin = _by_date(catalog, dated, is_exact, removed)
+    return FoundVersion(pin.cid, pin, dated.path)
+
+
+def _date_in(catalog: ReplicatedCatalog, ref: str) -> DatedRef | None:
     dated = DatedRef.parse(ref)
     if dated is None or not is_utf8(dated.head) or catalog.run(catalog.catalog.is_known_name, dated.head):
         return None
@@ -56,8 +65,7 @@ def find_version(
         return None
     if catalog.run(catalog.catalog.has_dated_names, dated.name):
         return None  # a script that names its pins NAME@DATE means one that is missing, or a pattern for such names
-    pin = _by_date(catalog, dated, is_exact, removed)
-    return FoundVersion(pin.cid, pin, dated.path)
+    return dated
 
 
 def _matching(catalog: ReplicatedCatalog, short: ShortCid, removed: bool) -> Iterator[Pin]:
@@ -85,6 +93,12 @@ def _by_date(catalog: ReplicatedCatalog, ref: DatedRef, is_exact: bool, removed:
     if not pins:
         raise errors.NotFound(
             f"{ref.head!r}: no {'removed ' * removed}version is that old; p2pfs-cli ls --versions NAME lists them"
+        )
+    if is_exact and ref.is_relative:
+        date = units.format_time(pins[0].created)
+        raise errors.UsageError(
+            f"{ref.head!r} would mean another version if this were repeated; it is now {f'{ref.name}@{date}'!r}, so "
+            "give that"
         )
     if is_exact and pins[0].created < first_s:
         raise errors.NotFound(
