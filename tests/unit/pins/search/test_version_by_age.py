@@ -9,9 +9,19 @@ import pytest
 
 from p2pfs import errors
 from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.pins import Pin
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.pins.find_version import find_version
 from p2pfs.pins.search import version_by_age
-from tests.unit.pins.test_find_version import DAY_S, pin
+
+DAY_S = 86400
+
+
+def pin(number: int, name: str, created: int = 0) -> Pin:
+    cid = CID(RAW, multihash(SHA2_256, b"%d" % number))
+    return Pin(cid, name, 1, None, 1, 1, created, number + 1, "0" * 32)
+
 
 NOW_S = 100 * DAY_S
 MONTH_OLD, WEEK_OLD, HOUR_OLD = (
