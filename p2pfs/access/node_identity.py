@@ -151,7 +151,7 @@ class Identity:
             """Keys from which the authorities of `auto_https` are derived. The first one is in use."""
             self.encryption_keys = encryption_keys
             """Keys for data that only members may read. The first one encrypts. Empty with an operator's CA."""
-            self._issuers = frozenset(authority.name for authority in authorities) if authorities else None
+            self.issuers = frozenset(authority.name for authority in authorities) if authorities else None
             """Names of the accepted CAs, or None for an operator's CA, which only TLS checks."""
 
         return activate
@@ -161,7 +161,7 @@ class Identity:
 
         Invited nodes are exempt, because their access is limited in time.
         """
-        if self._issuers is None or remote.kind in ("local", "guest") or remote.issuer in self._issuers:
+        if self.issuers is None or remote.kind in ("local", "guest") or remote.issuer in self.issuers:
             return None
         return "the secret behind its certificate is not accepted any more"
 

@@ -189,6 +189,8 @@ class Signed(NamedTuple):
     ca: str
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
+    is_recorded: bool = False
+    """Whether a node has saved it for GRANTS."""
 
 
 class InviteRequest(NamedTuple):

@@ -31,7 +31,7 @@ FIXED_VALUES = {
 CERTIFICATE_ROLES = ("read", "store", "admin", "mirror")
 KEY_ROLES = ("read", "backup", "restic", "store", "admin")
 NAME_KINDS = {"--name": "NAME", "--cluster": "CLUSTER", "--bucket": "BUCKET", "OLD": "REF", "NEW": "REF"} | {
-    word: word for word in ("REF", "NODE", "DISK", "BUCKET", "ACCESS_KEY", "REMOVED")
+    word: word for word in ("REF", "NODE", "DISK", "BUCKET", "ACCESS_KEY", "REMOVED", "CLIENT")
 }
 """Options and placeholders whose values come from the node or client.ini, mapped to the kind passed to `NameLookup`."""
 LOCAL_PATHS = {
@@ -252,7 +252,7 @@ REQUEST_TIMEOUT_S = 0.5
 MAX_CANDIDATES = 1001
 """Maximum number of candidates; nobody reads more."""
 S3_SCHEME = "s3://"
-ADMIN_KINDS = ("NODE", "DISK", "ACCESS_KEY")
+ADMIN_KINDS = ("NODE", "DISK", "ACCESS_KEY", "CLIENT")
 """Kinds that need the full `Client`."""
 
 
@@ -266,6 +266,7 @@ def names(client: NamesApi, kind: str, prefix: str) -> list[str]:
         "NODE": lambda: (peer.name for peer in cast("Client", client).peers()),
         "DISK": lambda: _disks(cast("Client", client)),
         "ACCESS_KEY": lambda: (key.access_key for key in cast("Client", client).access_keys()),
+        "CLIENT": lambda: (grant.name for grant in cast("Client", client).grants() if grant.state == "valid"),
     }
     return _collect(lookups[kind], prefix)
 

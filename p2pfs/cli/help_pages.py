@@ -155,6 +155,8 @@ EXAMPLES = {
   p2pfs-cli grant --write=nlp/ --read=datasets/ -o alice alice
                                                       give alice a project, and data to read
   p2pfs-cli grant --write='*' -o laptop laptop        store and remove everywhere, but not administer
+  p2pfs-cli grant ls                                  who has access, to what, and until when
+  p2pfs-cli grant revoke alice                        end all certificates of that name
 """,
     "https": """\
   p2pfs-cli https ca                                  save it for browsers and other clients
@@ -237,6 +239,7 @@ EXIT_CODES = {
     "drain": (1, "with --wait: some data has not reached the other nodes"),
     "disk": (1, "drain --wait: blocks are left; recover: a block is damaged"),
     "recovery-kit": (1, "the kit lacks a master key"),
+    "grant": (10, "ls, revoke: the list may be incomplete; standard error says why"),
     "s3": (1, "export or import skipped something, and lists it"),
     "mirror": (1, "something was not copied or restored, or an alert is open"),
     "ledger": (1, "restore left conflicts, and lists them"),

@@ -77,6 +77,8 @@ Usage:
   p2pfs-cli [options] disk recover [--] PATH...
   p2pfs-cli [options] disk upgrade
   p2pfs-cli [options] recovery-kit [--passphrase] [--] FILE
+  p2pfs-cli [options] grant ls
+  p2pfs-cli [options] grant revoke [--dry-run] [--] CLIENT...
   p2pfs-cli [options] grant [--role=ROLE] [--read=PREFIX]... [--write=PREFIX]... [--expires=TIME]
             --output=DIR [--] NAME
   p2pfs-cli [options] invite [--expires=TIME] [--once]
@@ -180,7 +182,7 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   can-stop  check whether this node can be stopped now; exits with 0 if all data stays readable
   drain     move this node's data to the other nodes; with --wait, exit code 0 means it can be stopped
   forget    remove a dead member that will not return, by name or id; with --revoke, permanently
-            reject a stolen member, or a client or token by the id printed when it was issued.
+            reject a stolen member, a client, or a token by the id printed when it was issued.
             It first says what may be lost
   disk ls   list the disks of all nodes, with their state and space
   disk add  use the disk that is mounted at DIR too: create its folder, list it in node.ini, reload the
@@ -199,7 +201,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
   recovery-kit  write this node's configuration, secret and keys to FILE, for p2pfs-node restore; it
             replaces only an earlier kit that has nothing more
   grant     create a directory for --tls-dir that lets NAME use the cluster from a machine without
-            a node; prints the id needed to revoke it
+            a node. grant ls lists these certificates. grant revoke ends all of a CLIENT's name,
+            or one by its id or by the path of its directory, such as ./alice
   invite    print a token that lets a new machine join with p2pfs-node join; anyone who has
             the token can join while it is valid
   token     print a token for the HTTP API's header "Authorization: Bearer TOKEN"; it is valid on

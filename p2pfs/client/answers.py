@@ -59,6 +59,8 @@ class Granted(NamedTuple):
     read: tuple[str, ...] = ()
     write: tuple[str, ...] = ()
     """The prefixes of the role `limited`."""
+    is_recorded: bool = False
+    """Whether `grants` lists it. If not, keep its ID for a revocation."""
 
 
 class BucketQuota(NamedTuple):

@@ -6,6 +6,7 @@ from p2pfs.client.api.diff import DiffApi
 from p2pfs.client.api.disks import DisksApi
 from p2pfs.client.api.du import DuApi
 from p2pfs.client.api.folders import FoldersApi
+from p2pfs.client.api.grants import GrantsApi
 from p2pfs.client.api.master_keys import MasterKeysApi
 from p2pfs.client.api.mirrors import MirrorsApi
 from p2pfs.client.api.open import OpenApi
@@ -14,7 +15,7 @@ from p2pfs.client.api.shares import SharesApi
 
 class Client(
     OpenApi, DiffApi, FoldersApi, DuApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi, MirrorsApi,
-    RecoveryKitApi,
+    RecoveryKitApi, GrantsApi,
 ):
     """A client of a p2pfs node, reached over its control socket or at HOST:PORT.
 

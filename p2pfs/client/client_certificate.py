@@ -11,6 +11,8 @@ from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
 lazy from p2pfs.net import certificates
 
+MAX_PEM_BYTES = 64 * 1024
+
 
 def grant(calls: Calls, deadline: Deadline, wanted: GrantRequest, folder: str) -> Granted:
     """Create a private `folder` with ca.pem, cert.pem and key.pem. On failure it is removed again.
@@ -32,7 +34,21 @@ def grant(calls: Calls, deadline: Deadline, wanted: GrantRequest, folder: str) -
     except BaseException:
         shutil.rmtree(folder, ignore_errors=True)
         raise
-    return Granted(signed.id, signed.name, signed.role, signed.expires, folder, signed.read, signed.write)
+    return Granted(
+        signed.id, signed.name, signed.role, signed.expires, folder, signed.read, signed.write, signed.is_recorded
+    )
+
+
+def read(path: str) -> certificates.CertInfo:
+    """Parse a certificate, or the one in a directory from `grant`. Raises NotFound, UsageError."""
+    if os.path.isdir(path):
+        path = os.path.join(path, "cert.pem")
+    with local_errors(path), open(path, "rb") as file:
+        pem = file.read(MAX_PEM_BYTES)
+    try:
+        return certificates.read_pem(pem)
+    except ValueError:
+        raise errors.UsageError(f"{path} is no certificate; give a directory from `grant`, or its cert.pem") from None
 
 
 def _write(path: str, data: bytes) -> None:

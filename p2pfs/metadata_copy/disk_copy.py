@@ -39,9 +39,10 @@ SETTINGS = "settings.json"
 """The node's options without its secrets, for a restore without its configuration."""
 OWN_SECRET, SECRET_COPY = "own-secret", "own-secret.copy"
 """Only the copy has a checksum. The first holds the bare secret, which is what older versions read."""
+GRANTS_FILE = "grants.jsonl"
 SMALL_FILES = (
     "identity.pem", OWN_SECRET, SECRET_COPY, "cluster", clock_file.FILE, *members_file.COPIES,
-    *revoked_file.COPIES, registry.LIST_FILE, SETTINGS, FORMAT_FILE,
+    *revoked_file.COPIES, GRANTS_FILE, registry.LIST_FILE, SETTINGS, FORMAT_FILE,
 )
 BEFORE_LOSS = {CATALOG: "catalog-before-loss.jsonl", LEDGER: "ledger-before-loss.jsonl"}
 """The manifest's names for the last complete journals, which are kept for as long as the node's own may lack lines."""

@@ -167,6 +167,13 @@ class Node:
             return f"{principal.id} was revoked in this cluster"
         return self.identity.rejection_reason(principal)
 
+    def _admit(self, principal: PeerIdentity) -> str | None:
+        """Like `_rejection_reason`, for a caller. A client that is let in goes on the list of certificates."""
+        reason = self._rejection_reason(principal)
+        if reason is None:
+            self.subjects.grants.note_use(principal)
+        return reason
+
     def _load_revoked(self) -> Revocations:
         revoked = Revocations(load_revoked(self._data_dir))
         if self.identity.id in revoked:
@@ -193,7 +200,7 @@ class Node:
         node = self.config.node
         server = Server(
             self._connections.spawn, max_connections=node.max_connections,
-            peer_filter=self._rejection_reason, supervise=self._connections.supervise, threads=tls_threads,
+            peer_filter=self._admit, supervise=self._connections.supervise, threads=tls_threads,
         )
         self.address = server.listen_tcp(
             node.listen, self.identity.server_context, options_with_host(self.config, node.listen)
@@ -262,7 +269,7 @@ class Node:
             *([AddressFollower(cluster, lambda: self.config)] if follows_address(self.config) else []),
             self._server.close, local.store.stop_recount, self._connections.close,
             subjects.mirror_worker, subjects.conversion_worker, subjects.binding_watcher, subjects.capacity,
-            subjects.events, subjects.census, engine.audit, subjects.scrub, subjects.traffic,
+            subjects.events, subjects.grants, subjects.census, engine.audit, subjects.scrub, subjects.traffic,
             DiskMonitor(local, cluster, lambda: self.config, self._fail, self._disks),
             MasterKeyWorker(subjects.master_keys, clock.confirmed_ms),
             subjects.parity_check, PackWorker(local, self._disks, engine.audit, cluster.name),

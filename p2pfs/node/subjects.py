@@ -5,6 +5,7 @@ from collections.abc import Callable
 from p2pfs import green
 from p2pfs.access.access_keys import AccessKeys
 from p2pfs.access.gateway_endpoints import Gateways, Provisioning
+from p2pfs.access.grant_list import GrantList
 from p2pfs.access.invitations import Invitations
 from p2pfs.access.joining import JoinHandlers
 from p2pfs.access.key_handlers import KeyHandlers
@@ -126,9 +127,10 @@ class Subjects:
             ledger, engine.gossip, clock.confirmed_ms, metadata_copy.await_revocations, gateway_child.outdate_caches
         )
         access_keys = AccessKeys(ledger, identity, cluster.membership.revoked, clock.object_stamp_ms)
-        logins = Logins(identity, cluster, revoker, access_keys, gateways)
+        self.grants = grants = GrantList(config().node.data_dir, identity, local, cluster, clock)
+        logins = Logins(identity, cluster, revoker, access_keys, gateways, grants)
         self.handlers += [
-            revoker, logins, JoinHandlers(config, identity, local, cluster, invitations),
+            revoker, logins, grants, JoinHandlers(config, identity, local, cluster, invitations),
             KeyHandlers(config, clock, ledger, revoker, access_keys, provisioning, gateways),
         ]
 

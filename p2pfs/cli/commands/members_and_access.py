@@ -1,4 +1,4 @@
-"""Implements the membership and access commands: `forget`, `grant`, `invite`, `token`, `web` and `https`."""
+"""Implements the membership and access commands: `forget`, `invite`, `token`, `web` and `https`."""
 
 import contextlib
 import time
@@ -10,11 +10,12 @@ from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, format_seconds, jsonable, utc_minute
 from p2pfs.protocol.limits import LIMITED, Limit
 lazy from p2pfs.access.verbs import AccessToken
+lazy from p2pfs.cli.commands import grant
+lazy from p2pfs.cluster.swim.revocation import ID
 lazy from p2pfs.config import is_loopback
 lazy from p2pfs.setup import config_file
 
 DAY_S = 24 * 3600.0
-YEAR_S = 365 * DAY_S
 ROTATE_SECRET_HINT = (
     "It knows the cluster's secret and can come back with another identity: replace the secret now "
     "(see secret_file in `man node.ini`)."
@@ -23,6 +24,8 @@ ROTATE_SECRET_HINT = (
 
 def forget(call: Invocation) -> int:
     """Forget a dead member, or revoke an ID and list the members that do not know of it yet."""
+    if call.options["--revoke"] and _is_name_of_client(call, call.options["NODE"]):
+        return grant.revoke(call, [call.options["NODE"]])
     if call.options["--dry-run"]:
         return forget_warnings.dry_run(call, call.client.forget_impact(call.options["NODE"]))
     impact = forget_warnings.warn(call, lambda: call.client.forget_impact(call.options["NODE"]))
@@ -49,22 +52,14 @@ def forget(call: Invocation) -> int:
     return 0
 
 
-def grant(call: Invocation) -> int:
-    """Write a client's key and certificate to a directory, and print its identity and expiry."""
-    seconds = call.duration("--expires")
-    granted = call.client.grant(
-        call.options["NAME"], call.options["--output"], expires_s=YEAR_S if seconds is None else seconds,
-        **_rights(call),
-    )
-    may = str(Limit(granted.read, granted.write)) or granted.role
-    call.output.result(
-        jsonable(granted),
-        f"{granted.path}: {granted.name} may {may} until {utc_minute(granted.expires)}; id {granted.id}",
-    )
-    call.output.remark(
-        f"use it with --node=HOST:PORT --tls-dir={granted.path}; p2pfs-cli forget --revoke {granted.id} revokes it"
-    )
-    return 0
+def _is_name_of_client(call: Invocation, name: str) -> bool:
+    """A member or an ID comes first, and its revocation must not wait for the list of certificates."""
+    if ID.fullmatch(name) or any(peer.name == name for peer in call.client.peers()):
+        return False
+    try:
+        return any(known.name == name for known in call.client.grants())
+    except errors.UnknownVerb:  # a node of 0.10.0 knows no client's name
+        return False
 
 
 def _rights(call: Invocation) -> dict[str, Any]:
