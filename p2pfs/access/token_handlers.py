@@ -15,6 +15,7 @@ from p2pfs import errors
 from p2pfs.access import temporary_credentials, tokens, verbs
 from p2pfs.access.access_keys import AccessKeys
 from p2pfs.access.gateway_endpoints import Gateways
+from p2pfs.access.grant_list import GrantList
 from p2pfs.access.node_identity import Identity
 from p2pfs.access.principal import user_name
 from p2pfs.access.revoker import Revoker
@@ -43,6 +44,7 @@ class Logins:
     revoker: Revoker
     access_keys: AccessKeys
     gateways: Gateways
+    grants: GrantList
 
     @handles(verbs.TOKEN, admits_limited=True)
     def issue_token(self, session: Session, request: TokenRequest) -> AccessToken:
@@ -133,10 +135,12 @@ class Logins:
         now = datetime.datetime.now(datetime.UTC)
         end = now + datetime.timedelta(seconds=seconds)
         certificate, ca = self.identity.issue_client(key, name, limit or role, now, end)
-        id = certificates.read_pem(certificate).id
+        issued = certificates.read_pem(certificate)
+        id = issued.id
         until = end.isoformat("T", "seconds")
         log.info("granted a certificate", extra={"client": name, "role": str(limit or role), "id": id, "until": until})
-        return Signed(id, name, role, int(end.timestamp()), certificate.decode(), ca.decode(), *limit or Limit())
+        signed = Signed(id, name, role, int(end.timestamp()), certificate.decode(), ca.decode(), *limit or Limit())
+        return signed._replace(is_recorded=self.grants.note_granted(issued))
 
 
 def _check_grantable(caller: PeerIdentity, wanted: str | Limit) -> None:
