@@ -44,8 +44,14 @@ EXAMPLES = {
   p2pfs-cli ls photos/2024                            list a directory
   p2pfs-cli ls -r photos                              list everything inside it
   p2pfs-cli ls --versions photos                      list all versions of photos
+  p2pfs-cli ls --versions work/thesis.md              list the changes of one file inside work
   p2pfs-cli ls --removed                              list what can be restored, and until when
   p2pfs-cli --json ls | jq -r .cid                    for scripts
+""",
+    "find": """\
+  p2pfs-cli find thesis                               all that has this in its name
+  p2pfs-cli find '*.md' work                          search only work
+  p2pfs-cli find --versions 'notes/*.txt'             also what was changed or removed since
 """,
     "diff": """\
   p2pfs-cli diff photos@2026-12-24 photos             what changed since that day
@@ -226,6 +232,7 @@ EXAMPLES = {
 
 EXIT_CODES = {
     "store": (10, "stored, but something was left out; standard error lists it"),
+    "find": (3, "nothing matches"),
     "diff": (1, "there are differences"),
     "get": (10, "some objects of a folder cannot be files; standard error lists them"),
     "explain": (1, "a block has too few replicas, or a stripe too few blocks"),

@@ -212,6 +212,11 @@ def format_seconds(seconds: float) -> str:
     return units.format_duration(max(0.0, seconds))
 
 
+def local_minute(seconds: float | None) -> str:
+    """Format a Unix time as local time to the minute, or `-` for None."""
+    return "-" if seconds is None else time.strftime("%Y-%m-%d %H:%M", time.localtime(seconds))
+
+
 def utc_minute(seconds: float) -> str:
     """Format a Unix time to the minute, for people."""
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(seconds))

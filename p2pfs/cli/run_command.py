@@ -42,6 +42,7 @@ COMMANDS = {
     "cat": "commands.download:cat",
     "mount": "commands.download:mount",
     "ls": "commands.ls:ls",
+    "find": "commands.find:find",
     "stat": "commands.pins:stat",
     "df": "commands.pins:df",
     "du": "commands.du:du",

@@ -5,12 +5,12 @@ p2pfs-cli: store files in a p2pfs cluster, and get them back verified.
 
 Usage: p2pfs-cli [options] VERB ...
 
-  Files        store  get  cat  ls  stat  du  diff  rm  restore  mount  share
+  Files        store  get  cat  ls  find  stat  du  diff  rm  restore  mount
   Buckets      s3  apply  snapshot  cp
   Health       status  df  top  doctor  explain  test-alert
   Machines     peers  invite  disk  can-stop  drain  forget
   Backups      recovery-kit  mirror  export  import
-  Access       web  token  grant  https
+  Access       share  web  token  grant  https
   Maintenance  audit  scrub  gc  raise  convert  ledger
   Others       id  completion  manual  help
 
@@ -41,6 +41,7 @@ Usage:
   p2pfs-cli [options] mount [--allow-other] [--cache=SIZE] [--] (REF DIR | DIR)
   p2pfs-cli [options] ls [--versions] [--recursive] [--sort=COLUMN] [--reverse] [--] [REF]
   p2pfs-cli [options] ls --removed [--sort=COLUMN] [--reverse] [--] [PATTERN]...
+  p2pfs-cli [options] find [--versions] [--] GLOB [REF]
   p2pfs-cli [options] diff [--exclude=PATTERN]... [--exclude-from=FILE]... [--] OLD NEW
   p2pfs-cli [options] stat [--] REF...
   p2pfs-cli [options] df
@@ -143,6 +144,8 @@ Verbs for content:
   ls        list stored names, or the entries of a directory or bucket; `ls 'photo*'` filters by pattern
             and `ls s3://` lists the buckets. Into a pipe it prints `CID  SIZE  NAME` for each version,
             or with --removed `CID  SIZE  UNTIL  NAME`
+  find      search the names, and inside stored directories, everywhere or below REF. GLOB is a part of
+            a file's name, or a pattern such as '*.md' or 'docs/**/*.md'; case matters if it has a capital
   diff      list what was added, removed and changed from OLD to NEW. Each is a REF, or one is a local
             path such as ./photos; exits with 0 only if they are equal
   stat      show the size, kind, dates, number of blocks and pins of a REF
@@ -327,7 +330,8 @@ Options of some verbs:
   --delete           with --update, delete files that are not in REF, but none that its store left out
   --use-umask        create files as the umask allows, even if they were private or REF does not say
   --versions         list each version of a name with its date, including restorable removed ones;
-                     for s3://BUCKET/KEY or a prefix, the versions and delete markers of objects
+                     for s3://BUCKET/KEY or a prefix, the versions and delete markers of objects;
+                     for NAME/path, when it was added, changed and removed. With find, search all versions
   -r --recursive     also list everything inside directories, or with s3:// inside the buckets;
                      with rm, remove a whole folder of names or of a bucket
   --fresh            wait for a new count, also if it takes over five seconds

@@ -13,7 +13,7 @@ SYNONYMS = {
     "rsync": "store or get --update", "mv": "store --name=NEW, then rm OLD",
     "rename": "store --name=NEW, then rm OLD",
     "fetch": "get", "download": "get", "pull": "get", "read": "cat", "show": "cat", "open": "cat",
-    "list": "ls", "dir": "ls", "pins": "ls", "find": "ls 'NAME*'", "search": "ls 'NAME*'", "tree": "ls",
+    "list": "ls", "dir": "ls", "pins": "ls", "search": "find", "locate": "find", "tree": "ls",
     "versions": "ls --versions", "history": "ls --versions", "log": "ls --versions", "snapshots": "ls --versions",
     "remove": "rm", "delete": "rm", "del": "rm", "unpin": "rm", "undelete": "restore", "undo": "restore",
     "info": "stat", "space": "df", "usage": "df", "disks": "disk ls", "drives": "disk ls",

@@ -10,12 +10,13 @@ from p2pfs.client.api.grants import GrantsApi
 from p2pfs.client.api.master_keys import MasterKeysApi
 from p2pfs.client.api.mirrors import MirrorsApi
 from p2pfs.client.api.open import OpenApi
+from p2pfs.client.api.search import SearchApi
 from p2pfs.client.api.shares import SharesApi
 
 
 class Client(
     OpenApi, DiffApi, FoldersApi, DuApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi, MirrorsApi,
-    RecoveryKitApi, GrantsApi,
+    RecoveryKitApi, GrantsApi, SearchApi,
 ):
     """A client of a p2pfs node, reached over its control socket or at HOST:PORT.
 

@@ -74,6 +74,7 @@ from p2pfs.pins.lookup import LookupHandlers
 from p2pfs.pins.read import ReadHandlers
 from p2pfs.pins.remove_and_restore import RemoveHandlers
 from p2pfs.pins.resolve_ref import Resolver
+from p2pfs.pins.search.handlers import SearchHandlers
 from p2pfs.pins.snapshot import Snapshots
 from p2pfs.pins.stat_and_list import StatHandlers
 from p2pfs.pins.store import StoreHandlers
@@ -170,6 +171,7 @@ class Subjects:
             DifferenceHandlers(config, local, stripes, reader, resolver, versions, streams),
             StatHandlers(engine.paced_buffers, objects, engine.fetcher, reader, catalog, resolver),
             ListHandlers(config, engine.anti_entropy, reader, catalog, versions),
+            SearchHandlers(config, engine.anti_entropy, engine.fetcher, catalog, resolver),
             BrowseHandlers(engine.raft_node, stripes, catalog, versions),
             FolderHandlers(config, engine.anti_entropy, engine.raft_node, objects, master_keys, stripes, catalog),
             EditHandlers(
