@@ -160,9 +160,12 @@ class StatHandlers:
 # --- the size of a tree --------------------------------------------------------------------------------
 # Computes the size of a directory tree, as `du --apparent-size` does.
 
-def content_size(load: BlockLoader, root: CID) -> int:
-    """Return the total bytes of all files below a directory, counting each occurrence. Raises Malformed."""
-    known: dict[CID, int] = {}
+def content_size(load: BlockLoader, root: CID, known: dict[CID, int] | None = None) -> int:
+    """Return the total bytes of all files below a directory, counting each occurrence. Raises Malformed.
+
+    Calls that share `known` read what their trees have in common once.
+    """
+    known = {} if known is None else known
     stack = [root]
     while stack:
         cid = stack[-1]

@@ -1,5 +1,6 @@
 """Implements `ls`, which prints a table fitted to the terminal, or a stable line format for scripts."""
 
+import contextlib
 import itertools
 import sys
 import time
@@ -12,6 +13,7 @@ lazy from rich.cells import cell_len
 from p2pfs import errors
 from p2pfs.base.terminal import printable
 from p2pfs.buckets.names import SCHEME, is_bucket_name, is_folder_name, split_name
+from p2pfs.cli.commands.find import print_changes
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size, utc_date
 lazy from p2pfs.buckets.verbs import ObjectVersion
 lazy from p2pfs.client.answers import InFolder, Listed, PinRow
@@ -25,7 +27,7 @@ KINDS = {"file": "file", "directory": "dir", "symlink": "link", "folder": "dir",
 POLICY_WIDTH = 11
 ELLIPSIS = "\u2026"
 SORT_KEYS: dict[str, Callable[[Any], Any]] = {
-    "name": lambda row: (row.name.casefold(), row.name),
+    "name": lambda row: (getattr(row, "name", "").casefold(), getattr(row, "name", "")),
     "size": lambda row: -(row.size or 0),
     "date": lambda row: -(_row_date(row) or 0),
 }
@@ -49,9 +51,12 @@ def ls(call: Invocation) -> int:
         try:
             return _versions(call, ref)
         except (errors.NotFound, errors.Unavailable):
-            if not _is_bucket(call, ref.partition("/")[0]):
-                raise
-        return _object_versions(call, ref)
+            if _is_bucket(call, ref.partition("/")[0]):
+                return _object_versions(call, ref)
+            if "/" in ref:
+                with contextlib.suppress(errors.UnknownVerb):  # a node of 0.10.0 knows only names
+                    return print_changes(call, _ordered(call, call.client.changes(ref)))
+            raise
     is_interactive = sys.stdout.isatty() and not call.output.is_json
     rows = _ordered(call, _rows(call, ref, is_interactive))
     first = next(rows, None)

@@ -25,7 +25,7 @@ ROUTES = dict.fromkeys((
     "BLOCK", "CHUNKS", "DU", "DUMP", "ENCRYPTS", "EXPLAIN", "EXPORT", "FOLDER", "KEYS list", "LIST", "LISTOBJECTS",
     "LOOKUP", "MIRRORS list", "MISSING", "NOTES", "OBJECTKEY", "PAGE", "PEERS", "PINS", "PREVIOUS", "PROVE", "PUTPINS",
     "RANGES", "READ", "READS", "RESOLVE", "ROOM cluster", "SHARES list", "STAT", "STATOBJECT", "STATUS", "TOKEN",
-    "VERSIONS", "GRANTS",
+    "VERSIONS", "GRANTS", "CHANGES", "FIND",
 ), Route.REPEATABLE) | dict.fromkeys((
     "APPLY", "CONFLICTS discard", "CONFLICTS list", "CONFLICTS restore", "CONVERT", "CREATEBUCKET", "DELETEBUCKET",
     "FORGET", "GRANT", "KEYS create-restricted", "KEYS remove", "KMS export", "KMS exported", "KMS import", "KMS list",
