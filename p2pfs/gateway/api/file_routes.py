@@ -11,7 +11,7 @@ from werkzeug.wrappers import Response
 from p2pfs import errors
 from p2pfs.formats.json_records import encode
 from p2pfs.gateway.api.route_types import DRY_RUN, ApiCall, Parameter, Route, parse_body, read_document
-from p2pfs.gateway.files import deletion, download, headers_and_tags, listing, lookup, move, upload, versions
+from p2pfs.gateway.files import deletion, download, headers_and_tags, listing, lookup, move, search, upload, versions
 from p2pfs.gateway.files.file_entries import FileRow, redact
 from p2pfs.gateway.http.conditional import Validators, matches
 from p2pfs.protocol.rights import Right
@@ -79,6 +79,25 @@ def _history(call: ApiCall) -> versions.History:
     return page._replace(rows=[redact(call.ctx.node, it) for it in page.rows])
 
 
+def _find(call: ApiCall) -> search.Matches:
+    query = call.query
+    return search.find(
+        call.ctx.node, query["pattern"], query.get("path", ""), query.get("versions", False), query.get("limit", 100),
+        query.get("after"),
+    )
+
+
+_FIND = Route(
+    "GET", "find", Right.READ, _find, "a page of the names and the entries of stored directories that match",
+    search.Matches,
+    (
+        Parameter("pattern", str, "a part of a name, or a pattern such as `*.md`", is_required=True),
+        Parameter("path", str, "the folder of pins or the stored directory to search; default: all"),
+        Parameter("versions", bool, "also find what later versions have changed or removed"), LIMIT, AFTER,
+    ),
+    admits_limited=True,
+)
+"""It is only about pins, which a limited access key does not see."""
 _ROUTES = (
     Route(
         "GET", "folder", Right.READ, _folder, "a page of a folder of pins, a stored directory or a bucket",
@@ -155,4 +174,4 @@ _ROUTES = (
     ),
 )
 _OF_PINS = ("folder", "file", "content", "archive", "history", "delete", "recover", "move")
-ROUTES = tuple(it._replace(admits_keys=True, admits_limited=it.path in _OF_PINS) for it in _ROUTES)
+ROUTES = (*(it._replace(admits_keys=True, admits_limited=it.path in _OF_PINS) for it in _ROUTES), _FIND)

@@ -61,6 +61,8 @@ class FileRow(NamedTuple):
     """For a removed pin, the Unix time until which it can be restored."""
     encryption: str | None = None
     """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`. `cid` then gives the ciphertext."""
+    change: str | None = None
+    """In the history of an entry: `added`, `changed` or `removed`."""
 
 
 class EncryptedRow(FileRow):
@@ -143,6 +145,11 @@ def entry_row(node: NodeClient, name: str, cid: CID, leaf_size: int | None) -> F
     """Return the row of a directory's entry. `leaf_size` is its size if it is a single block."""
     kind, size, _, mtime = _describe(node, cid, leaf_size)
     return _typed(name, kind, FileRow("", "", "", "entry", size, mtime[0] if mtime else None, cid))
+
+
+def described_row(name: str, kind: str | None, size: int | None, cid: CID | None) -> FileRow:
+    """Like `entry_row`, for an entry that the node has described already."""
+    return _typed(name, kind, FileRow("", "", "", "entry", size, None, cid))
 
 
 def _typed(name: str, kind: str | None, row: FileRow) -> FileRow:

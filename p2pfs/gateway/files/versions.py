@@ -12,9 +12,10 @@ from p2pfs.gateway.buckets.backend import Backend
 from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.entry_sources import Page, Source, parse_position, read_page
-from p2pfs.gateway.files.file_entries import BY_CID, FileRow, name_in, object_row, pin_name, pin_row
+from p2pfs.gateway.files.file_entries import BY_CID, FileRow, described_row, name_in, object_row, pin_name, pin_row
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
 from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
+from p2pfs.pins.search.verbs import CHANGES, ChangesRequest
 
 
 class History(NamedTuple):
@@ -63,17 +64,19 @@ def _of_pin(node: CallerNode, name: str, is_removed: bool, position: str, limit:
 
 
 def _of_entry(node: CallerNode, place: lookup.InPin, position: str, limit: int) -> Page:
-    """Return the entry as the versions of its pin have it. Of a run of equal ones, the oldest is listed."""
-    pins, following = node.versions_page(pin_name(place.pin), limit, position)
-    rows: list[FileRow] = []
-    for pin in pins:
-        row = lookup.entry_at(node, place, pin.cid)
-        if row is None:
-            row = FileRow(place.inner.rpartition("/")[2], place.pin.path + place.inner, "file", "entry", removed=True)
-        if rows and rows[-1].cid == row.cid:
-            rows.pop()
-        rows.append(row._replace(version=str(pin.cid), modified=pin.created))
-    return rows[:-1] if rows and rows[-1].removed and following is None else rows, following
+    """Return the versions of the pin that have changed the entry."""
+    request = ChangesRequest(place.inner, pin_name(place.pin), limit, parse_position(position or "0"))
+    changes = node.transport.calls.rows(node.transport.deadline(), CHANGES, request)
+    rows = [
+        described_row(place.pin.path + place.inner, change.type, change.size, change.cid)._replace(
+            version=str(change.version), modified=change.created, removed=change.cid is None, change=change.change
+        )
+        for change in changes
+    ]
+    unreadable, following = changes.end
+    if unreadable.places:
+        raise errors.Unavailable(f"a version cannot be read: {unreadable.examples[0]}")
+    return rows, None if following is None else str(following)
 
 
 class RecoverRequest(NamedTuple):

@@ -424,7 +424,7 @@ ADMITTED_VERBS = (
 ADMITTED_FROM_GATEWAYS = "SEND BROWSE REPIN UNPINS"
 ADMITTED_ROUTES = (
     "pins versions/{name} stat/{ref} ls/{ref} files/{ref} restore/{ref} import folder file content archive history "
-    "delete recover move shares shares/{id} du"
+    "delete recover move shares shares/{id} du find"
 )
 
 

@@ -80,7 +80,7 @@ def test_openapi_document_says_which_parameters_are_required(api: Api) -> None:
     assert required == {
         ("GET", "metadata", "path"), ("PUT", "metadata", "path"), ("PUT", "tags", "path"),
         ("GET", "content", "path"), ("PUT", "content", "path"), ("GET", "file", "path"), ("GET", "history", "path"),
-        ("GET", "placement", "ref"), ("DELETE", "buckets/{bucket}/lifecycle", "id"),
+        ("GET", "placement", "ref"), ("DELETE", "buckets/{bucket}/lifecycle", "id"), ("GET", "find", "pattern"),
     }
     for method, path, name in required:
         response = api.request(method, path.format(bucket="any"))

@@ -22,7 +22,8 @@ function Version({ row, isCurrent, close }) {
     <span>${isReadable ? html`<a href=${address} onClick=${close}>${when}</a>` : when}</span>
     <span class="quiet">${!isMarker && size(row.size)}</span>
     ${isCurrent && html`<${Badge} tone="good">current<//>`}
-    ${row.removed && html`<${Badge}>${isMarker ? "delete marker" : "removed"}<//>`}
+    ${row.change && html`<${Badge}>${row.change}<//>`}
+    ${row.removed && !row.change && html`<${Badge}>${isMarker ? "delete marker" : "removed"}<//>`}
     ${row.locked && html`<${Badge} tone="warn">locked<//>`}
     <span class="tools">
       ${may("restore") && !isCurrent && !isMarker && html`<${IconButton} icon="restore" label="Restore this version" of=${when}
@@ -41,8 +42,8 @@ function Versions({ path, close }) {
   if (history.error?.status === 404) return html`<p class="quiet">No version is left.</p>`;
   return html`<section><h3>Versions</h3><${Loaded} from=${history}>${({ rows, next }) => html`
     <ol class="versions">${rows.map((row, place) => html`
-      <${Version} key=${row.version} row=${row} isCurrent=${!after && !place && !row.removed} close=${close} />`)}</ol>
-    ${!rows.length && html`<p class="quiet">No version is left.</p>`}
+      <${Version} key="${row.version} ${row.modified}" row=${row} isCurrent=${!after && !place && !row.removed} close=${close} />`)}</ol>
+    ${!rows.length && html`<p class="quiet">${next ? "The latest versions have not changed it." : "No version is left."}</p>`}
     <div class="buttons">
       ${after && html`<${Button} kind="link" onClick=${() => setAfter(null)}>Newest<//>`}
       ${next && html`<${Button} kind="link" onClick=${() => setAfter(next)}>Older<//>`}

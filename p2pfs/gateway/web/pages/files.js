@@ -6,6 +6,7 @@ import { Button, Empty, Field, Form, IconButton, Loaded, SearchBox, toast } from
 import { Dialog, openDialog } from "./dialogs.js";
 import { deleteRows, restoreRows } from "./file_actions.js";
 import { isMovable, moveRows } from "./file_move.js";
+import { Matches, maySearchInside, scopeOf, Scopes } from "./file_search.js";
 import { FileTable } from "./file_table.js";
 import { showSpace } from "./folder_space.js";
 import { Icon } from "./icons.js";
@@ -26,18 +27,21 @@ const MAX_URL_LENGTH = 2000;
 const previousPages = new Map();
 
 // The node bounds the work of each request, so a search may need several to fill a page.
-async function loadPage({ path, search, order, removed, after }, signal) {
+async function loadPage({ path, search, scope, order, removed, after }, signal) {
   const deadline = Date.now() + SEARCH_MS;
   const isFirst = !after;
   const rows = [];
+  let unreadable = 0;
   for (;;) {
-    const query = { path, search, order, removed, grouped: removed, after, limit: PAGE_ROWS - rows.length };
-    const page = await api("folder", { query, signal });
+    const filter = scope ? { pattern: search, versions: scope === "versions" } : { search, order, removed, grouped: removed };
+    const query = { path, ...filter, after, limit: PAGE_ROWS - rows.length };
+    const page = await api(scope ? "find" : "folder", { query, signal });
     rows.push(...page.rows);
+    unreadable += page.unreadable?.places ?? 0;
     after = page.next;
     // The node lists folders among files. They can come first only if this page has them all.
-    if (isFirst && !after && !order) rows.sort((one, other) => (other.type === "folder") - (one.type === "folder"));
-    if (!after || rows.length >= PAGE_ROWS || Date.now() > deadline) return { ...page, rows };
+    if (isFirst && !after && !order && !scope) rows.sort((one, other) => (other.type === "folder") - (one.type === "folder"));
+    if (!after || rows.length >= PAGE_ROWS || Date.now() > deadline) return { ...page, rows, unreadable };
   }
 }
 
@@ -113,13 +117,14 @@ function Toolbar({ view, folder, link }) {
   const bucket = bucketOf(path);
   // Space is counted for names, and not for paths inside a stored directory.
   const hasSpace = isLoggedIn() && hasPins && (path || may("see cluster")) && folder?.rows.length > 0 && !folder.pin
-    && !path.startsWith("ipfs://");
+    && !path.startsWith("ipfs://") && !view.scope;
   const onSearch = (search) => navigate(link({ search, after: null }), { replace: Boolean(view.search) });
   const tab = (removed, text) => html`<a href=${link({ removed, after: null, order: null })}
     aria-current=${removed === view.removed ? "true" : null}>${text}</a>`;
   return html`<div class="toolbar">
     <${SearchBox} key="${path} ${view.removed}" label=${path ? "Search this folder" : "Search all files"} value=${view.search ?? ""} onValue=${onSearch} />
     ${!path.startsWith("ipfs://") && html`<nav class="tabs" aria-label="View">${tab(false, "Current")}${tab(true, "Removed")}</nav>`}
+    ${view.search && maySearchInside(view) && html`<${Scopes} view=${view} link=${link} />`}
     ${path && view.removed && !view.search && may("restore") && folder?.rows.length > 0 && !folder.pin && html`<div class="tools">
       <${Button} icon="restore" onClick=${() => restoreRows([{ path, kind: "prefix" }])}>Restore all<//>
     </div>`}
@@ -133,9 +138,13 @@ function Toolbar({ view, folder, link }) {
   </div>`;
 }
 
-function Nothing({ view, folder }) {
+function Nothing({ view, folder, link }) {
   if (folder.next) return html`<${Empty} icon="search" title="Nothing found so far"><p>There are more names to search.</p><//>`;
-  if (view.search) return html`<${Empty} icon="search" title="No results for “${view.search}”" />`;
+  if (view.search) {
+    return html`<${Empty} icon="search" title="No results for “${view.search}”">
+      ${maySearchInside(view) && html`<${Button} icon="search" href=${link({ scope: "inside", after: null })}>Search inside folders<//>`}
+    <//>`;
+  }
   if (view.removed) {
     const isFinal = bucketOf(view.path) && !folder.versioning;
     return html`<${Empty} icon="restore" title="Nothing to restore"><p>${
@@ -170,9 +179,11 @@ function Pager({ view, folder, link }) {
 export default function Files({ query }) {
   const path = asFolder(query.path ?? "");
   const view = { path, search: query.search, order: query.order, removed: Boolean(query.removed), after: query.after };
+  if (maySearchInside(view)) view.scope = scopeOf(query);
   const link = (changes) => withQuery("/files", { ...view, ...changes });
   const listing = useLoad((signal) => loadPage(view, signal), [view]);
-  useFileChanges(listing.reload);
+  // A search inside folders reads too much to be repeated for each change.
+  useFileChanges(view.scope ? null : listing.reload);
   const [chosen, setChosen] = useState(new Set());
   useEffect(() => setChosen(new Set()), [link({})]);
   useEffect(() => {
@@ -201,11 +212,12 @@ export default function Files({ query }) {
         ? html`<${Selection} view=${view} folder=${folder} rows=${selected} clear=${() => setChosen(new Set())} />`
         : html`<${Toolbar} view=${view} folder=${folder} link=${link} />`}
       <${Loaded} from=${listing}>${() => html`
-        ${folder.rows.length ? html`<${FileTable} rows=${folder.rows} view=${view} link=${link} chosen=${chosen} setChosen=${setChosen} />`
-          : html`<${Nothing} view=${view} folder=${folder} />`}
+        ${view.scope ? html`<${Matches} view=${view} page=${folder} link=${link} />`
+          : folder.rows.length ? html`<${FileTable} rows=${folder.rows} view=${view} link=${link} chosen=${chosen} setChosen=${setChosen} />`
+            : html`<${Nothing} view=${view} folder=${folder} link=${link} />`}
         <${Pager} view=${view} folder=${folder} link=${link} />`}
       <//>
     </section>
-    ${query.file && html`<${Preview} path=${query.file} version=${query.version} rows=${folder?.rows ?? []}
+    ${query.file && html`<${Preview} path=${query.file} version=${query.version} rows=${folder?.rows.filter((row) => row.removed || !row.version) ?? []}
       show=${(file) => navigate(link({ file }), { replace: true })} />`}`;
 }
