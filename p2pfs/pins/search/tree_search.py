@@ -119,7 +119,8 @@ class TreeSearch:
             raise errors.Malformed("it is nested too deep")
         newer = level.newer if link.name is None else self._child(level.newer, link.name)
         if newer == link.cid:
-            yield None
+            if not is_resumed:  # a page that could stop where it began might never get further
+                yield None
             return
         block = self._block(link.cid, link.link_bytes)
         if not is_resumed:

@@ -13,8 +13,9 @@ from p2pfs.pins.search.verbs import MAX_DEPTH
 from tests.unit.formats.ipld.dags import node
 from tests.unit.pins.search.trees import Store, Tree
 
-NAMES = st.sampled_from(["a", "b", "ab"])
-TREES = st.recursive(st.sampled_from([b"1", b"22"]), lambda trees: st.dictionaries(NAMES, trees), max_leaves=6)
+SUBTREES: list[Tree] = [b"1", {}, {"a": b"1"}, {"a": b"1", "b": {"a": b"22"}}, {"a": b"22", "b": {"a": b"22"}}]
+"""They are few, so that versions often share them, at the same path or at another."""
+TREES = st.fixed_dictionaries({"a": st.sampled_from(SUBTREES), "b": st.sampled_from(SUBTREES)}) | st.just(b"a file")
 
 
 def paths_in(path: str, tree: Tree) -> Iterator[tuple[str, Tree]]:

@@ -69,7 +69,8 @@ class Store(BlockDict):
         following = None
         while True:
             results = Results(parts.append, self.load, limit)
-            following = page(results, following)
+            start, following = following, page(results, following)
+            assert following is None or following != start, "each page must get further"
             results.flush()
             self.unreadable = results.unreadable
             if following is None:
