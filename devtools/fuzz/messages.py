@@ -28,6 +28,7 @@ from p2pfs.health.console_verbs import Traffic
 from p2pfs.health.verbs import NodeHealth
 from p2pfs.ledger.verbs import Learner, LedgerState, LedgerUpdate, Outcomes, Payload, Proposal, ReadIndex, StateQuery
 from p2pfs.pins import resolve_ref
+from p2pfs.pins.search.path_pattern import PathPattern
 from p2pfs.protocol import arguments, block_batch, wire
 from p2pfs.protocol.block_verbs import MAX_TOKENS, Listing, PutOutcomes, Tokens
 from p2pfs.protocol.rights import Right
@@ -267,6 +268,14 @@ def parse_version(data: bytes) -> None:
     for aged in AgedRef.all_in(text, len(text)):
         first_s, last_s = aged.at(now_s=2e9).period()
         assert 0 <= first_s == last_s <= 2e9 and aged.head + aged.path == text
+
+
+def parse_find_pattern(data: bytes) -> None:
+    """Compile a pattern of `find`, and match it against its own text."""
+    text = data.decode("utf-8", "surrogateescape")
+    pattern = PathPattern(text)
+    if pattern.matches(text, is_directory=True):
+        assert pattern.may_end_with(text.rpartition("/")[2])
 
 
 def check_ref(parsed: resolve_ref.ResolvedRef) -> None:

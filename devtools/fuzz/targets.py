@@ -141,6 +141,10 @@ TARGETS: dict[str, Target] = {
             "version", messages.parse_version, (UsageError,), max_bytes=1024,
             words=("bafy", "Qm", "...", "a@2026-12-24", "T10:15", ":00", "Z", "+01:00", "@3w", ".5", "/", *_CIDS),
         ),
+        Target(
+            "find-pattern", messages.parse_find_pattern, (UsageError,), max_bytes=1024,
+            words=("*", "**", "/", "?", "[", "[!", "-", "]", "\\", "*a", "&&", "||"),
+        ),
         # mirrors
         Target("mirror-follow", partial(decode_body, Follow), (ProtocolError,), words=(*Follow._fields, *_JSON)),
         Target("mirror-page", partial(decode_body, Page), (ProtocolError,), words=(*Page._fields, *_JSON)),

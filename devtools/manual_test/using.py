@@ -29,6 +29,9 @@ def content(page: Pages, a: Machine, *_: Machine) -> None:
         a.alice(page(f"p2pfs-cli {prefix}", VERB="store", NAME="photos"))
     for prefix in ("ls 'photo", "ls photos/"):
         a.alice(f"p2pfs-cli {page(prefix)} | grep .")
+    a.alice("mkdir work; echo draft > work/thesis.md; p2pfs-cli store work")
+    a.alice(page("p2pfs-cli find thesis") + " | grep work/thesis.md")
+    a.alice(page("p2pfs-cli ls --versions work/") + " | grep added")
     a.alice(page("p2pfs-cli diff photos"))
     a.alice("diff -r photos /tmp/photos")
     a.alice(page("tar c src"))
@@ -71,8 +74,9 @@ def clients(page: Pages, a: Machine, b: Machine, *_: Machine) -> None:
     b.alice(remote_command)
     b.alice(write_command(".config/p2pfs/client.ini", page("[client]\n")) + "; cp -a laptop .config/p2pfs/work")
     b.alice(page("p2pfs-cli --cluster=work ls"))
-    a.root(page("p2pfs-cli forget --revoke ID", ID=granted))
+    a.root(page("p2pfs-cli grant ls"))
     b.alice(f"! {remote_command}")
+    a.root(page("p2pfs-cli forget --revoke ID", ID=granted))
     b.alice("rm -r .config")  # from here on, this is a node again
     b.alice(page("p2pfs-cli grant --write=nlp/"))
     alice, bob = (f"p2pfs-cli --node={a.ip}:4801 --tls-dir={it}" for it in ("alice", "bob"))

@@ -205,7 +205,8 @@ Verbs for the cluster (work that they start continues on the node if you do not 
             replaces only an earlier kit that has nothing more
   grant     create a directory for --tls-dir that lets NAME use the cluster from a machine without
             a node. grant ls lists these certificates. grant revoke ends all of a CLIENT's name,
-            or one by its id or by the path of its directory, such as ./alice
+            or one by its id or by the path of its directory, such as ./alice. One from 0.10.0 is
+            listed only once it has been used
   invite    print a token that lets a new machine join with p2pfs-node join; anyone who has
             the token can join while it is valid
   token     print a token for the HTTP API's header "Authorization: Bearer TOKEN"; it is valid on

@@ -59,7 +59,7 @@ FILE_GROUPS = {
         "lock", "recent/*", "temp/*", "quarantine/*", "*.sqlite.reserve", "ledger.sqlite-shm", "catalog-dropped-*",
         "scrub", "clock", "tls/*", "client/ca.pem", "client/cert.pem", "invitations/*", "usage", "usage.old",
         "members.copy", "revoked.copy", "own-secret.copy", "master-keys.copy", "capacity.jsonl", "history.jsonl",
-        "failing.json",
+        "failing.json", "grants.jsonl",
         "recovery-secret",
     ), stops=STOPS),
     "index": FileGroup(("index/*",), stops=STOPS, places=("lone", "all-three", "all-disks")),
