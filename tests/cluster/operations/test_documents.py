@@ -321,5 +321,5 @@ def test_every_file_of_a_data_directory_is_explained(tmp_path: Path) -> None:
         "catalog-dropped-1750000000000.jsonl", "ledger.jsonl", "ledger.sqlite.reserve", "ledger.sqlite.new",
         "superseded", "disks.json", "starts.jsonl", "settings.json", "master-keys", "master-keys.copy",
         "webhook-NAME.token", "capacity.jsonl", "history.jsonl", "packs", "recent", "drives.json", "failing.json",
-        "recovery-secret", "restored-kit", "root-key", "without-ledger",
+        "recovery-secret", "restored-kit", "root-key", "without-ledger", "grants.jsonl",
     }
