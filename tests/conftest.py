@@ -18,6 +18,8 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 import devtools.harness.all_verbs  # noqa: F401
+from p2pfs.base import syncfs
+from p2pfs.client import file_times
 
 settings.register_profile(
     "p2pfs", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True, max_examples=50
@@ -87,3 +89,9 @@ def key_file(tmp_path: Path) -> Path:
     path.write_bytes(os.urandom(32))
     path.chmod(0o600)
     return path
+
+
+@pytest.fixture
+def trusted_times(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Lets the caches of unchanged files work in the temporary directory, even if that is a tmpfs or an overlay."""
+    monkeypatch.setattr(file_times, "TRUSTED_TYPES", {syncfs.full_sync_type(str(tmp_path))})

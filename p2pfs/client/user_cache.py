@@ -11,7 +11,7 @@ from collections.abc import Callable
 MAX_BYTES = 256 * 1024 * 1024
 """Total size of the cache. The least recently used files are evicted first."""
 MIN_AGE_NS = 60 * 10**9
-"""Writes through a memory mapping can take half a minute to show in a file's timestamps."""
+"""A younger file is not remembered: a write may still be under way, or follow within the same tick of the clock."""
 
 
 def path_for(folder: str, kind: str) -> str:
@@ -22,11 +22,6 @@ def path_for(folder: str, kind: str) -> str:
 def path_for_key(key: bytes, kind: str) -> str:
     """Like `path_for`, for data about anything else."""
     return os.path.join(_cache_root(), f"{hashlib.sha256(key).hexdigest()[:32]}.{kind}")
-
-
-def has_ctime(info: os.stat_result) -> bool:
-    """FAT and exFAT have no ctime and repeat the mtime, in steps of 10 ms or more, so a write can go unnoticed."""
-    return info.st_ctime_ns != info.st_mtime_ns or bool(info.st_ctime_ns % 10_000_000)
 
 
 def replace(path: str, fill: Callable[[str], object]) -> None:

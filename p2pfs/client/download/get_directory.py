@@ -19,7 +19,7 @@ from p2pfs.client import part_files
 from p2pfs.client.download.dir_blocks import DirectoryBlocks
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs
 from p2pfs.client.download.get_file import Gaps, fetch_into, fill_gaps, find_gaps
-from p2pfs.client.download.local_caches import DirectoryCache, HashCache, content_tag
+from p2pfs.client.download.local_caches import DirectoryCache, HashCache, clock_ns, content_tag
 from p2pfs.client.download.partial_directory import (
     TREE,
     UNDELIVERED,
@@ -170,6 +170,7 @@ class DirDownload:
             self.open_caches(target)
             with TreeWriter(tree, origin, attrs) as writer:
                 self._syncs = writer.syncs
+                self._hash_cache.attach(writer.root_fd)
 
                 def walk() -> None:
                     self.walk(writer, root)
@@ -186,7 +187,7 @@ class DirDownload:
                 else:
                     mark_finished(target, part_key)
                 self._syncs.flush()
-                self._hash_cache.save(writer.clock_ns())
+                self._hash_cache.save(clock_ns(writer.root_fd))
                 part_files.publish(tree, target, force=False)
                 # Set the modes after the rename, because a read-only directory cannot be moved.
                 writer.finish(attrs)

@@ -14,7 +14,7 @@ from itertools import accumulate, pairwise
 
 import xxhash
 
-from p2pfs.client import user_cache
+from p2pfs.client import file_times, user_cache
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.branch import BlockLoader
 from p2pfs.formats.ipld.cid import CID
@@ -34,7 +34,7 @@ _Shard = tuple[bytes, bytes]
 TAG_BYTES = 36
 """Length of a tag, which is a zero-padded binary CID. Longer values are hashed."""
 _ROW = struct.Struct(f"<QQqq{TAG_BYTES}s")
-_HASHES_MAGIC = b"p2pfs known files 1\n"
+_HASHES_MAGIC = b"p2pfs known files 2\n"
 
 
 def _read_file(path: str, max_bytes: int = -1) -> bytes:
@@ -183,8 +183,8 @@ def content_tag(cid: CID, key: bytes = b"") -> bytes:
 class HashCache:
     """The cached hashes of the files below one directory.
 
-    A file counts as unchanged if its inode, size, mtime and ctime are the same: every write sets ctime, and users
-    cannot set it back. Where this could be wrong, nothing is cached and the file is read.
+    A file counts as unchanged if its inode, size, mtime and ctime are the same. Only files on the directory's own file
+    system are cached, and only where those times are proof (`client/file_times.py`). All others are read.
     """
 
     def __init__(self, folder: str) -> None:
@@ -193,16 +193,27 @@ class HashCache:
         self._next_rows: dict[int, tuple[int, int, int, bytes]] = {}
         """The rows to save for the next run."""
         self._cutoff_ns = 0
-        self._device = -1
+        self._device: int | None = None
+        """That of the directory, if its files can be cached."""
+        self._header = b""
+
+    def attach(self, fd: int) -> None:
+        """Begin with an empty cache, for the file system of the directory `fd`."""
+        if file_system := file_times.trusted_id(fd):
+            self._device = os.fstat(fd).st_dev
+            self._header = _HASHES_MAGIC + file_system + b"\n"
 
     def load(self, fd: int, may_record: bool) -> None:
         """Load the cache. `fd` is the directory; with `may_record`, it is touched to read the file system's clock."""
-        self._device = os.fstat(fd).st_dev
+        self.attach(fd)
+        if self._device is None:
+            return
         if may_record:
             self._cutoff_ns = clock_ns(fd) - user_cache.MIN_AGE_NS
-        data = memoryview(_read_file(self._path))
-        if data[: len(_HASHES_MAGIC)] == _HASHES_MAGIC and not (len(data) - len(_HASHES_MAGIC)) % _ROW.size:
-            self._rows = {inode: (*row,) for inode, *row in _ROW.iter_unpack(data[len(_HASHES_MAGIC) :])}
+        data = _read_file(self._path)
+        rows = memoryview(data)[len(self._header) :]
+        if data.startswith(self._header) and not len(rows) % _ROW.size:
+            self._rows = {inode: (*row,) for inode, *row in _ROW.iter_unpack(rows)}
 
     def has(self, st: os.stat_result, tag: bytes) -> bool:
         """Return whether the file is known to have this content."""
@@ -225,14 +236,25 @@ class HashCache:
     def _tags(self) -> set[bytes]:
         return {row[3] for row in self._rows.values()}
 
+    def watch(self, fd: int) -> os.stat_result:
+        """Return the state of an open file for `add_if_stable`. Call it before reading the file."""
+        st = os.fstat(fd)
+        if self._is_stable(st) and not file_times.expose_mapped_writes(fd):
+            self._cutoff_ns = 0  # the disk fails, so no further file counts as stable
+        return st
+
+    def _is_stable(self, st: os.stat_result) -> bool:
+        return st.st_ctime_ns < self._cutoff_ns and st.st_dev == self._device
+
     def add_if_stable(self, st: os.stat_result, tag: bytes) -> None:
-        """Record the content of a file that was read after `st` was taken, unless it changed recently."""
-        if st.st_ctime_ns < self._cutoff_ns and st.st_dev == self._device:
+        """Record the content of a file that was read after `watch` returned `st`, unless it changed recently."""
+        if self._is_stable(st):
             self.add(st, tag)
 
     def add(self, st: os.stat_result, tag: bytes) -> None:
-        """Like `add_if_stable`, but unconditional, for a file that no other process could write to."""
-        if max(abs(st.st_mtime_ns), abs(st.st_ctime_ns)) < 1 << 63:  # a row holds the years 1678 to 2262
+        """Like `add_if_stable`, but at any age, for a file that no other process could write to."""
+        fits = max(abs(st.st_mtime_ns), abs(st.st_ctime_ns)) < 1 << 63  # a row holds the years 1678 to 2262
+        if fits and st.st_dev == self._device:
             self._next_rows[st.st_ino] = st.st_size, st.st_mtime_ns, st.st_ctime_ns, tag
 
     def save(self, before_ns: int | None = None) -> None:
@@ -240,7 +262,7 @@ class HashCache:
         rows = (
             _ROW.pack(inode, *row) for inode, row in self._next_rows.items() if before_ns is None or row[2] < before_ns
         )
-        _write_file(self._path, None if self._next_rows == self._rows else _HASHES_MAGIC + b"".join(rows))
+        _write_file(self._path, None if self._next_rows == self._rows else self._header + b"".join(rows))
 
 
 def clock_ns(fd: int) -> int:
@@ -248,7 +270,5 @@ def clock_ns(fd: int) -> int:
     with contextlib.suppress(OSError):
         st = os.fstat(fd)
         os.utime(fd, ns=(st.st_atime_ns, st.st_mtime_ns))
-        st = os.fstat(fd)
-        if user_cache.has_ctime(st):
-            return st.st_ctime_ns
+        return os.fstat(fd).st_ctime_ns
     return 0

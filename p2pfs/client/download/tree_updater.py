@@ -137,7 +137,7 @@ class TreeUpdater(Replacer):
         except OSError:
             return False
         try:
-            st = os.fstat(fd)
+            st = self.hash_cache.watch(fd)
             if not stat.S_ISREG(st.st_mode) or not matches(cid.multihash, os.pread(fd, size + 1, 0)):
                 return False
         finally:

@@ -14,7 +14,6 @@ lazy import shutil
 
 from p2pfs import errors
 from p2pfs.client.download.file_attributes import NO_ATTRS, FileAttrs, close_to_others
-from p2pfs.client.download.local_caches import clock_ns
 from p2pfs.client.part_files import PRIVATE_MODE, grant_owner_access
 from p2pfs.formats.ipld.directory import check_name, quote_name
 from p2pfs.local.origin import Origin
@@ -158,9 +157,10 @@ class TreeWriter:
         else:
             os.unlink(name, dir_fd=folder)
 
-    def clock_ns(self) -> int:
-        """Return the current time according to the target's file system."""
-        return clock_ns(self._fds[0])
+    @property
+    def root_fd(self) -> int:
+        """The descriptor of the target."""
+        return self._fds[0]
 
     def finish(self, attrs: FileAttrs = NO_ATTRS) -> None:
         """Set the modes and times of the directories, innermost first and the target last. Then all is durable."""

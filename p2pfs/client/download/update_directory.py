@@ -231,7 +231,7 @@ class DirUpdate(DirDownload):
         moved_fd = updater.open_file(job.source) if job.source and content is None else None
         old_fd = old_files.enter_context(closing_fd(updater.open_old(job.dest) if moved_fd is None else moved_fd))
         if old_fd is not None:
-            st = os.fstat(old_fd)
+            st = updater.hash_cache.watch(old_fd)
             if content is None:
                 old = self._compare(job, old_fd)
                 is_same = old.is_same and moved_fd is None

@@ -11,7 +11,7 @@ from p2pfs.client import part_files
 from p2pfs.client.download.atomic_replace import PathParts
 from p2pfs.client.download.file_attributes import FileAttrs, saving
 from p2pfs.client.download.get_options import GetOptions
-from p2pfs.client.download.local_caches import HashCache
+from p2pfs.client.download.local_caches import HashCache, clock_ns
 from p2pfs.client.download.partial_directory import TREE, staging_folder
 from p2pfs.client.download.tree_writer import TreeWriter, open_below
 from p2pfs.client.rpc.deadline import Deadline
@@ -94,13 +94,14 @@ class Download:
         with staging_folder(part), TreeWriter(tree := os.path.join(part, TREE)) as writer:
             part_files.check_space(part, target, listing.size)
             self._writer = writer
+            self._hash_cache.attach(writer.root_fd)
             jobs = list(self._create(listing.root))
             root = os.open(tree, DIR_FLAGS)
             try:
                 self._fill_all(root, jobs)
             finally:
                 os.close(root)
-            self._hash_cache.save(writer.clock_ns())
+            self._hash_cache.save(clock_ns(writer.root_fd))
             writer.finish(dated(listing.root.modified))
             part_files.publish(tree, target, force=False)
         listing.save()

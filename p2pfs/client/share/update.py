@@ -188,7 +188,8 @@ class _FolderUpdate:
         with closing_fd(self._updater.open_old(job.dest)) as fd:
             if fd is None:
                 return False
-            st, data = os.fstat(fd), read_whole(fd, job.file)
+            st = self._updater.hash_cache.watch(fd)
+            data = read_whole(fd, job.file)
             if data is None or not is_right(data) or not _may_keep(job, st):
                 return False
             self._keep(job, fd, st, is_listed)
@@ -214,7 +215,8 @@ class _FolderUpdate:
             part = self._updater.path(job.dest.folder, part_name(job.dest.name, _part_key(job.dest)))
             _check_growth(os.fsdecode(part), os.fsdecode(self._updater.path(job.dest.names)), file, own_fd, moved_fd)
             if own_fd is not None:
-                st, old = os.fstat(own_fd), fetcher.compare(file, own_fd)
+                st = self._updater.hash_cache.watch(own_fd)
+                old = fetcher.compare(file, own_fd)
                 if old.is_same and _may_keep(job, st):
                     self._keep(job, own_fd, st, old.head.version == file.version)
                     fetcher.tally.add(file.size, True)

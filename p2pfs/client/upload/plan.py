@@ -202,7 +202,7 @@ class Plan:
         One that cannot be read, or that changes, gets no link. Sending it then finds and reports that.
         """
         assert event.info is not None
-        if link := self._known.link(event.info):
+        if link := self._known.link(event.path, event.info):
             on_read(link.size)
         elif event.size <= self._max_hashed_bytes:
             with contextlib.suppress(errors.NotFound, ReadFailed), opened(event.path) as fd:
@@ -213,7 +213,7 @@ class Plan:
     def _steady_link(
         self, id: int, fd: int, path: bytes, info: os.stat_result, on_read: Callable[[int], None]
     ) -> DagLink | None:
-        size, settled = info.st_size, self._known.settled_state(info)
+        size, state = info.st_size, self._known.watch(path, fd, info)
         with reading(path):
             if has_unsized_content(fd, size):
                 return None
@@ -224,8 +224,8 @@ class Plan:
         if link.size != size:
             return None
         if is_unchanged(info, after):
-            if settled and after.st_ctime_ns == info.st_ctime_ns:
-                self._known.add(settled, link)
+            if state and after.st_ctime_ns == info.st_ctime_ns:
+                self._known.add(state, link)
             return link
         was_appended_to = after.st_size > size and self._hasher.link(fd, path, 0, size, attributes) == link
         return link if was_appended_to else None

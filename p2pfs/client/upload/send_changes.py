@@ -60,7 +60,7 @@ class ChangeStore:
                 head = [first, *itertools.islice(rest, SAMPLED_EVENTS)]
                 events, is_local = itertools.chain(head, rest), self.calls.pool.is_local
                 if is_local:
-                    is_new = not any(known.link(it.info) for it in head if it.size and it.info)
+                    is_new = not any(known.link(file.path, file.info) for file in head if file.size and file.info)
                 else:
                     is_new = previous.cid is None and self._seems_new(head, hasher)
                 if is_new:

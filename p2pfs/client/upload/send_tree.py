@@ -50,10 +50,10 @@ class StoreStream(RequestStream[Receipt]):
         self._files = 0
         self._unreported: dict[int, FileState] = {}
 
-    def begin_file(self, info: os.stat_result) -> None:
+    def begin_file(self, path: bytes, fd: int, info: os.stat_result) -> None:
         """Note what the file of the next file record is like, before it is read."""
         self._unreported.pop(self._files + 1, None)  # one that could not be read had no record
-        if self.known is not None and (state := self.known.settled_state(info)):
+        if self.known is not None and (state := self.known.watch(path, fd, info)):
             self._unreported[self._files + 1] = state
 
     def record(self, name: str, *args: Any, body: bytes | memoryview | None = None, fds: tuple[int, ...] = ()) -> None:
@@ -123,7 +123,8 @@ class TreeSender:
         """Send a regular file, by descriptor where possible. Small files in a directory are sent inline."""
         fd = open_file(event.path)
         try:
-            self._out.begin_file(info := os.fstat(fd))
+            info = os.fstat(fd)
+            self._out.begin_file(event.path, fd, info)
             if not is_root and self._try_send_small(event, fd, info):
                 return
             size = os.fstat(fd).st_size

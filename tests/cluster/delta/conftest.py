@@ -39,6 +39,6 @@ def _own_folders(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def settled(monkeypatch):
+def settled(monkeypatch, trusted_times):
     """Files count as old enough to be remembered as soon as they are written."""
     monkeypatch.setattr(user_cache, "MIN_AGE_NS", -10**9)

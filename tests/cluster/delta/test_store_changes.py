@@ -6,12 +6,14 @@ import io
 import os
 import random
 import shutil
+import sqlite3
 import subprocess
 import sys
 import threading
 from pathlib import Path
 
 import pytest
+from xxhash import xxh3_128_digest
 
 from devtools.demo import is_same_tree
 from devtools.harness.block_copies import copies_of
@@ -249,6 +251,23 @@ def test_a_damaged_cache_only_costs_time(remote, relay, rng, name, settled):
         assert store_counted(remote, relay, tree, name=name)[1] < 5 * KB
     cache.write_bytes(b"no database")
     assert store_counted(remote, relay, tree, name=name)[1] < 5 * KB
+
+
+def test_a_cache_of_the_first_format_is_discarded(remote, name, settled):
+    Path("tree").mkdir()
+    write("tree/key", b"right")
+    remote.store("tree", name=name)
+    (cache,) = Path("CACHE").rglob("*.links")
+    cache.unlink()
+    info, wrong = os.stat("tree/key"), remote.store([b"wrong"]).cid.encode()
+    state = info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns
+    checksum = xxh3_128_digest(b"%s %d False %d %d %d %d 5 %s" % (CHUNKERS[0].encode(), SHA2_256, *state, wrong))
+    with contextlib.closing(sqlite3.connect(cache)) as database, database:
+        database.execute("CREATE TABLE files (inode INTEGER PRIMARY KEY, cid BLOB, tsize INTEGER, checksum BLOB)")
+        database.execute("INSERT INTO files VALUES (?, ?, 5, ?)", (info.st_ino, wrong, checksum))
+    remote.store("tree", name=name)
+    assert content(remote, f"{name}/key") == b"right"
+    assert wrong not in cache.read_bytes()
 
 
 @pytest.mark.parametrize("kind", ["file", "tree"])

@@ -30,7 +30,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 
 @pytest.fixture
-def client(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
+def client(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, trusted_times: None) -> Iterator[Client]:
     """A client in a folder with the trees `old` and `new`, which differ by CHANGES."""
     for name in ("CONFIG", "CACHE"):
         monkeypatch.setenv(f"XDG_{name}_HOME", str(tmp_path / name))

@@ -64,10 +64,11 @@ def test_only_changed_hamt_shards_are_fetched(here: Path) -> None:
         cache.save()
 
 
-def test_any_stat_change_invalidates_cached_hash(here: Path) -> None:
+def test_any_stat_change_invalidates_cached_hash(here: Path, trusted_times: None) -> None:
     Path("f").write_bytes(b"1")
     folder = os.open(".", os.O_RDONLY)
     first = HashCache(".")
+    first.attach(folder)
     first.add(os.stat("f"), content_tag(ONE))
     first.save()
     known = HashCache(".")

@@ -20,7 +20,7 @@ TAG = content_tag(CID(RAW, multihash(SHA2_256, b"1")))
 
 
 @pytest.fixture
-def updater(here: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TreeUpdater]:
+def updater(here: Path, monkeypatch: pytest.MonkeyPatch, trusted_times: None) -> Iterator[TreeUpdater]:
     monkeypatch.setenv("XDG_CACHE_HOME", str(here / "cache"))
     (here / "copy").mkdir()
     (here / "copy" / "a").write_bytes(b"1")

@@ -38,7 +38,7 @@ class World:
             self.store.put(block)
         return link.cid
 
-    def link(self, _):
+    def link(self, path, info):
         """Stands in for `KnownFiles`."""
         return DagLink(raw(self._data).cid, 1, 1)
 
