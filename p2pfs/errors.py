@@ -178,9 +178,17 @@ class ReadOnly(Forbidden):
 
 
 class Encrypted(Refused):
-    """The request would give the ciphertext of an encrypted object in place of its content."""
+    """The request would give the ciphertext of an encrypted object or pin in place of its content."""
 
     token = "ENCRYPTED"
+
+    @classmethod
+    def by_client(cls, ref: str) -> Encrypted:
+        """Return the error for a pin that a client has encrypted."""
+        return cls(
+            f"{ref[:200]!r} was encrypted by a client, and only ciphertext is stored; read it with its key or link, "
+            "through p2pfs-cli get or Client.open of release 0.11 or later"
+        )
 
 
 class IdentityRefused(Refused):

@@ -21,7 +21,7 @@ from p2pfs.client.upload import notes, repeat
 from p2pfs.client.upload import send as upload_send
 from p2pfs.client.upload.changing_files import InlineSender, check_any_readable, skip_unreadable, steadily
 from p2pfs.client.upload.receipts import Stored, parse_receipt
-from p2pfs.formats.crypt import attributes, directory_index, keys, segments
+from p2pfs.formats.crypt import attributes, directory_index, keys, root_header, segments
 from p2pfs.formats.crypt.directory_index import IndexRow
 from p2pfs.formats.crypt.links import EncryptedLink
 from p2pfs.formats.crypt.notes import NONCE_BYTES, seal
@@ -47,26 +47,38 @@ ROOT_NAME = b"-"
 """The placeholder name of a root on the wire."""
 
 
-class RootKey(NamedTuple):
-    """The root key of encrypted content, and the key parameters that go into its link."""
+class StreamKey(NamedTuple):
+    """The key of a root or of a file in it, and the parameters that go into a root's link and header."""
 
     key: bytes
     kind: str = "link"
+    """That of the link."""
     salt: bytes = b""
+    """Empty unless the key is derived from a key file or a passphrase."""
     log_n: int = 0
+    wrapping_secret: bytes | None = None
+    """For a convergent file, whose key follows from its content: the key file, under which its notes hold the key."""
+
+    def new_header(self) -> bytes:
+        """Return a header for the stream that this key encrypts."""
+        if not self.salt:
+            return new_header()
+        return root_header.encode(self.salt, self.log_n, os.urandom(root_header.RANDOM_BYTES))
 
     def link(self, cid: CID) -> EncryptedLink:
         """Return the link for the stored CID."""
         return EncryptedLink(cid, (), self.kind, self.key if self.kind == "link" else self.salt, self.log_n)
 
 
-def new_root_key(secrets: Secrets, kind: str) -> RootKey:
+def new_root_key(secrets: Secrets, kind: str) -> StreamKey:
     """Create a unique root key of the given kind."""
-    if kind in ("link", "convergent"):
-        return RootKey(os.urandom(KEY_BYTES))
+    if kind == "link":
+        return StreamKey(os.urandom(KEY_BYTES))
+    if kind == "convergent":  # either the key file or the link opens it
+        return new_root_key(secrets, "key-file")._replace(kind="link")
     salt, log_n = os.urandom(keys.ROOT_SALT_BYTES), keys.SCRYPT_LOG_N if kind == "passphrase" else 0
     # The key does not depend on the CID, which is not known yet, so any CID will do.
-    return RootKey(secrets.root_key(EncryptedLink(CID(RAW, b""), (), kind, salt, log_n)), kind, salt, log_n)
+    return StreamKey(secrets.root_key(EncryptedLink(CID(RAW, b""), (), kind, salt, log_n)), kind, salt, log_n)
 
 
 def store(
@@ -115,7 +127,7 @@ def store_object(
     options = options._replace(chunker=CHUNKER, sha256=False)
 
     def send() -> tuple[Stored, bytes]:
-        root = RootKey(os.urandom(KEY_BYTES))
+        root = StreamKey(os.urandom(KEY_BYTES))
         file = next(scan(local_path(source), selection)) if isinstance(source, (str, os.PathLike)) else source
         with open_request(calls, STORE, options, deadline, progress, route=repeat.route_for(source)) as out:
             sender = EncryptingSender(out, None, selection)
@@ -134,10 +146,11 @@ def store_object(
 
 
 def _finish(
-    out: RequestStream[Any], options: StoreOptions, sent: tuple[RootKey, int], selection: FileSelection
+    out: RequestStream[Any], options: StoreOptions, sent: tuple[StreamKey, int], selection: FileSelection
 ) -> Stored:
     root, size = sent
-    notes.send(out, options, selection, partial(seal, root.key, os.urandom(NONCE_BYTES)))
+    seal_notes = partial(seal, root.key, os.urandom(NONCE_BYTES), secret=root.wrapping_secret)
+    notes.send(out, options, selection, seal_notes)
     stored = parse_receipt(out.end(), selection)
     return stored._replace(size=size, sha256=None, link=str(root.link(stored.cid)))
 
@@ -155,25 +168,25 @@ class EncryptingSender:
 
     # --- roots: each method returns the root key and the plaintext size ------------------------------
 
-    def send_file_object(self, file: IO[bytes], root: RootKey) -> tuple[RootKey, int]:
+    def send_file_object(self, file: IO[bytes], root: StreamKey) -> tuple[StreamKey, int]:
         """Send a file object, reading it in parallel if it is a whole regular file and sequentially otherwise."""
         fd = upload_send.regular_file_fd(file)
         if fd is not None:
             self._out.size = os.fstat(fd).st_size
-            key, size = self._send_file(ROOT_NAME, fd, root.key, "the file")
-            return root._replace(key=key), size
+            key, size = self._send_file(ROOT_NAME, fd, root, "the file")
+            return root._replace(key=key, wrapping_secret=self._secret), size
         if self._secret is not None:
             raise errors.UsageError("a convergent key requires reading the content twice: store a file, not a stream")
         reader = ChunkReader(self._out, file)
-        self._send(ROOT_NAME, map_ordered(_stream_jobs(Cipher(root.key, new_header()), reader.read)))
+        self._send(ROOT_NAME, map_ordered(_stream_jobs(Cipher(root.key, root.new_header()), reader.read)))
         return root, reader.done
 
-    def path(self, path: bytes, root: RootKey) -> tuple[RootKey, int]:
+    def path(self, path: bytes, root: StreamKey) -> tuple[StreamKey, int]:
         """Send the regular file at `path` as the root."""
-        key, size = self._send_path(ROOT_NAME, path, root.key)
-        return root._replace(key=key), size
+        key, size = self._send_path(ROOT_NAME, path, root)
+        return root._replace(key=key, wrapping_secret=self._secret), size
 
-    def send_tree(self, top: Event, events: Iterable[Event], root: RootKey) -> tuple[RootKey, int]:
+    def send_tree(self, top: Event, events: Iterable[Event], root: StreamKey) -> tuple[StreamKey, int]:
         """Send the tree at `top`: numbered files in directories of 1024, then the index that holds their names."""
         self._out.buffer_record("DIR", ROOT_NAME)
         count = total = links = 0
@@ -181,7 +194,7 @@ class EncryptingSender:
             tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool,
             tempfile.SpooledTemporaryFile(SPOOL_BYTES) as attrs_spool,
         ):
-            index_writer = IndexWriter(directory_index.IndexCipher(root.key, new_header()), spool)
+            index_writer = IndexWriter(directory_index.IndexCipher(root.key, root.new_header()), spool)
             attrs_writer = AttributesWriter(root.key, attrs_spool, _attributes(top))
             depth = 0
             for event in events:
@@ -197,7 +210,7 @@ class EncryptingSender:
                     name = directory_index.stream_path(count).rpartition("/")[2].encode("ascii")
                     key = b""
                     with skip_unreadable(self._selection, event.path):
-                        key, size = self._send_path(name, event.path, os.urandom(KEY_BYTES))
+                        key, size = self._send_path(name, event.path, StreamKey(os.urandom(KEY_BYTES)))
                     if not key:
                         continue
                     row = row._replace(key=key, size=size)
@@ -225,7 +238,7 @@ class EncryptingSender:
 
     # --- files ---------------------------------------------------------------------------------------
 
-    def _send_path(self, name: bytes, path: bytes, key: bytes) -> tuple[bytes, int]:
+    def _send_path(self, name: bytes, path: bytes, key: StreamKey) -> tuple[bytes, int]:
         fd, label = open_file(path), quote_name(path)
         try:
             with reading(label):
@@ -236,7 +249,7 @@ class EncryptingSender:
         finally:
             os.close(fd)
 
-    def _send_file(self, name: bytes, fd: int, key: bytes, label: str, path: bytes = b"") -> tuple[bytes, int]:
+    def _send_file(self, name: bytes, fd: int, key: StreamKey, label: str, path: bytes = b"") -> tuple[bytes, int]:
         """Encrypt and send a regular file. Return its key and plaintext size. Raises Refused if it changes."""
         encryptor = FileEncryptor(fd, label, key, self._secret, self._out.keepalive)
         with InlineSender(self._out, name, may_be_small=name != ROOT_NAME) as file:
@@ -329,9 +342,12 @@ DIGEST_BYTES = 32
 class FileEncryptor:
     """Encrypts one open file. With `secret`, the key is convergent (derived from the content)."""
 
-    def __init__(self, fd: int, label: str, key: bytes, secret: bytes | None, keepalive: Callable[[], None]) -> None:
+    def __init__(
+        self, fd: int, label: str, key: StreamKey, secret: bytes | None, keepalive: Callable[[], None]
+    ) -> None:
         """`keepalive` is called to send keepalives during long periods without output."""
-        self.key = key
+        self.key = key.key
+        self._new_header = key.new_header
         self.size = 0
         """Plaintext size in the last pass."""
         self.checksums: list[int] = []
@@ -346,7 +362,7 @@ class FileEncryptor:
         self.size, self.checksums = size, [0] * sum(1 for _ in segments.segments(size))
         with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as digests:
             if self._secret is None:
-                cipher = Cipher(self.key, new_header())
+                cipher = Cipher(self.key, self._new_header())
                 expected: Iterator[bytes] = iter(bytes, None)  # endless empty digests
             else:
                 self.key = self._content_key(self._secret, size, digests)

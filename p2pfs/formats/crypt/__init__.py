@@ -5,6 +5,7 @@
     part_binding        authenticates the order of the streams of a multipart object
     keys        key derivation from a key file, a passphrase or the content
     links       `p2pfs:CID/path#k=...`, which names encrypted content and says where its key is
+    root_header the header that says the same, for a reader without the link
     index       the names and structure of an encrypted directory
     attributes  the modes and times of an encrypted directory
 """

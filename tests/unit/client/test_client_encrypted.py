@@ -231,7 +231,8 @@ def test_a_node_gets_neither_names_nor_content_nor_keys(
     big = (tree / "docs" / "old" / "big").read_bytes()
     names = (b"marker", "größe".encode(), b"nothing")  # shorter names occur by chance in megabytes of ciphertext
     key = (key_file.read_bytes(), key_file.read_bytes().hex().encode(), SECRET.encode())
-    for secret in (*names, *key, big[:32], big[-32:], link.partition("#")[2].encode(), EncryptedLink.parse(link).value):
+    root_keys = [keyed._secrets.root_key(EncryptedLink.parse(text)) for text in (link, single)]  # a salt is no secret
+    for secret in (*names, *key, big[:32], big[-32:], link.partition("#")[2].encode(), *root_keys):
         assert secret not in seen, secret
     assert not node.options.get("name")
 
