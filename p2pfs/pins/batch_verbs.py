@@ -38,6 +38,8 @@ class Found(NamedTuple):
     created: float | None = None
     is_private: bool = False
     """Whether other users could not read it at its source, or its version does not say."""
+    is_encrypted: bool | None = None
+    """Whether a client has encrypted the root. None from a node of 0.10.0."""
 
 
 class SmallPin(NamedTuple):

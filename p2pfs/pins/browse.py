@@ -27,6 +27,7 @@ from p2pfs.ledger.rows import MIN_VERSION, RowKey
 from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
+from p2pfs.pins.encrypted_pins import is_encrypted
 from p2pfs.pins.gateway_verbs import (
     BROWSE,
     FILES_STAMP,
@@ -101,7 +102,7 @@ class BrowseHandlers:
             kind = (pin := pins[entry.key]) and self.versions.local_type(pin)
             if pin and entry.versions:
                 listed.append(entry._replace(pin=self.versions.listed(pin, entry.versions, kind)))
-            elif kind != "directory":  # otherwise the pinned directory already stands for this subfolder
+            elif kind != "directory" or is_encrypted(pin):  # otherwise the pin already stands for this subfolder
                 listed.append(entry)
         return page._replace(entries=listed)
 

@@ -34,6 +34,7 @@ from p2pfs.formats.source_notes import SourceNotes
 from p2pfs.local.gitignore import decode_path
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
+from p2pfs.pins.encrypted_pins import is_encrypted
 from p2pfs.pins.gateway_verbs import REPIN, UNPINS, ExactPin, RepinRequest, UnpinRequest
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.stat_and_list import content_size
@@ -137,6 +138,8 @@ class EditHandlers:
         with ingest_progress(session, ingest := upload.ingest), upload, self._exclusive(ingest, request.name):
             pin = base = self._base(request)
             if request.changes is not None:
+                if is_encrypted(base):
+                    raise errors.Encrypted.by_client(base.name)
                 changes = [self._change(*it) for it in request.changes]
                 root = self._edited(ingest, base.cid, changes)
                 size = content_size(self.fetcher.branch, root)
@@ -244,7 +247,7 @@ def _edited_notes(base: Pin, changes: list[Change]) -> PinNotes | None:
         return None
     try:
         notes = SourceNotes(private=SourceNotes.decode(base.notes.data).private, has_more_gaps=True)
-    except errors.Malformed:  # they are encrypted
+    except errors.Malformed:  # they are of a later version
         return None
     steps = ((decode_path(b"/".join(path)), entry) for path, entry in changes)
     for (source, removed), (target, added) in itertools.pairwise(steps):

@@ -18,6 +18,7 @@ from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
+from p2pfs.pins.encrypted_pins import is_encrypted
 from p2pfs.pins.verbs import FolderEntry, FolderPage, FolderRequest
 from p2pfs.protocol import wire
 
@@ -49,7 +50,9 @@ class FolderHandlers:
 
         def describe(entry: FolderEntry) -> FolderEntry:
             pin = catalog.find_name(entry.name) if entry.name else None  # without one, it only moves the position
-            return entry._replace(cid=pin.cid, size=pin.size, created=pin.created) if pin else entry
+            if pin is None:
+                return entry
+            return entry._replace(cid=pin.cid, size=pin.size, created=pin.created, is_encrypted=is_encrypted(pin))
 
         def read() -> list[FolderEntry]:
             found = _scan(request, lambda start, count: catalog.names_from(start, count, is_removed=False), str)

@@ -20,6 +20,7 @@ from p2pfs.formats.source_notes import SourceNotes, covers
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins.batch_verbs import LOOKUP, Found, Paths
+from p2pfs.pins.encrypted_pins import is_encrypted, pins_of
 from p2pfs.pins.find_version import find_version
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.transfers.streams import send_rows
@@ -93,7 +94,8 @@ class LookupHandlers:
 
     def _follow(self, finder: dag.PathFinder, start: _Start) -> Found:
         is_folder, root, pin, inside, is_name = start
-        found = Found(is_folder, root, inside, is_name)
+        pins = pins_of(self.catalog, root) if pin is None and root is not None else [pin]
+        found = Found(is_folder, root, inside, is_name, is_encrypted=any(map(is_encrypted, pins)))
         if root is None or (pin is None and not self.reach.readable([root])):
             return found
         self.stripes.loader.reads.note_read(root)

@@ -142,7 +142,9 @@ class ReadHandlers:
     @handles(verbs.OBJECTKEY)
     def object_key(self, session: Session, request: ByRef) -> WireContent:
         """Return an encrypted object's CID, key and part sizes, with which the caller reads its plaintext."""
-        obj = self.resolver.find_to_read(request.ref).encrypted
+        resolved = self.resolver.find_to_read(request.ref)
+        self.resolver.refuse_encrypted_name(request.ref, resolved)
+        obj = resolved.encrypted
         if obj is None:
             raise errors.Refused(
                 f"{request.ref[:200]!r} is not an encrypted object; if it was just replaced, try again"

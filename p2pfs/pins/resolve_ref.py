@@ -24,6 +24,7 @@ from p2pfs.formats.redundancy import Coding
 from p2pfs.formats.version_refs import PIN_SCHEME, ShortCid
 from p2pfs.ledger.rows import Row, RowKey
 from p2pfs.net.handler_session import Handler, Session
+from p2pfs.pins.encrypted_pins import is_encrypted, pins_of
 from p2pfs.pins.find_version import find_version
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.protocol.wire import Line
@@ -94,12 +95,28 @@ class Resolver:
         `allows_sse_c` is for a caller that keeps the blocks: with the user's own key, their ciphertext stays readable.
         """
         resolved = self.find_to_read(ref)
+        if not allows_sse_c:
+            self.refuse_encrypted_name(ref, resolved)
         if resolved.encrypted is None or (allows_sse_c and not is_managed(resolved.encrypted.encryption)):
             return resolved
         way = "p2pfs-cli get 0.2 or later, or an S3 client" if is_managed(resolved.encrypted.encryption) else (
             "an S3 client and its key (SSE-C)"
         )
         raise errors.Encrypted(f"{ref[:200]!r} is encrypted, and its blocks are ciphertext; read it with {way}")
+
+    def is_encrypted_pin(self, resolved: ResolvedRef) -> bool:
+        """Return whether a REF has led to or into a pin that a client has encrypted."""
+        if resolved.row_key is not None:
+            return False
+        if resolved.pin is not None:
+            return is_encrypted(resolved.pin)
+        return any(map(is_encrypted, pins_of(self.catalog, resolved.trail[0])))
+
+    def refuse_encrypted_name(self, ref: str, resolved: ResolvedRef) -> None:
+        """Raise Encrypted for such a pin, unless the REF is a hash: the readers of links get their ciphertext so."""
+        is_hash = begins_with_cid(ref.removeprefix(PIN_SCHEME)) or ref.startswith("sha256:")
+        if not is_hash and self.is_encrypted_pin(resolved):
+            raise errors.Encrypted.by_client(ref)
 
     def protection_of(self, resolved: ResolvedRef, root_pins: Sequence[Pin]) -> RefProtection:
         """Combine the policies of a REF, of the other pins of its CID, and of the root that its path starts at."""

@@ -25,6 +25,7 @@ from p2pfs.local.gitignore import decode_path
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
+from p2pfs.pins.encrypted_pins import pins_of
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.resolve_ref import ResolvedRef, Resolver, ambiguous
 from p2pfs.pins.verbs import ByRef, Entry, Notes, Resolved, Stat
@@ -50,6 +51,8 @@ class StatHandlers:
     def stat_object(self, session: Session, request: ByRef) -> Stat:
         """Like `stat`, for a caller who knows that the CID of an encrypted object gives ciphertext."""
         stat = self._describe(resolved := self.resolver.find_to_read(request.ref))
+        if self.resolver.is_encrypted_pin(resolved):
+            return stat._replace(entries=None, sha256=None, encryption="client")
         if (obj := resolved.encrypted) is None:
             return stat
         return stat._replace(size=obj.length, total_size=obj.length, encryption=encryption.mode(obj.encryption))
@@ -91,7 +94,9 @@ class StatHandlers:
                 return self._directory(self.resolver.pin_without_bucket(ref, error))
         else:
             try:
-                return self._directory(self.resolver.find_to_read(ref))
+                resolved = self.resolver.find_to_read(ref)
+                self.resolver.refuse_encrypted_name(ref, resolved)
+                return self._directory(resolved)
             except (errors.NotFound, errors.Unavailable):
                 if not self.objects.has_bucket(split_name(ref)[0]):
                     raise
@@ -151,8 +156,7 @@ class StatHandlers:
     def _notes_of(self, ref: str, resolved: ResolvedRef) -> set[PinNotes | None]:
         if resolved.row_key:
             return {PinNotes.unscanned(("",) if resolved.is_private else ())}
-        catalog = self.catalog
-        pins = catalog.run(catalog.catalog.find_cid, (resolved.trail or [resolved.cid])[0])
+        pins = pins_of(self.catalog, (resolved.trail or [resolved.cid])[0])
         named = [pin for pin in pins if pin.name and f"{ref}/".startswith((f"{pin.name}/", f"{pin.name}@"))]
         return {pin.notes for pin in named or pins}
 

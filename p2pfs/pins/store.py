@@ -29,6 +29,7 @@ from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
+from p2pfs.pins.encrypted_pins import notes_of_import
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.verbs import Imported, ImportedRoot, Receipt, StoreOptions
 from p2pfs.pins.versions import Versions, checked_name
@@ -207,7 +208,8 @@ class StoreHandlers:
         sha256 = None
         if entry.type == "file" and root.is_leaf and code_of(root.multihash) == SHA2_256:
             sha256 = digest_of(root.multihash).hex()
-        pin = self.versions.new_pin(DagLink(root, size, size), blocks, options, sha256)
+        notes = notes_of_import(self.catalog, self.reader, root, entry.type)
+        pin = self.versions.new_pin(DagLink(root, size, size), blocks, options, sha256, notes)
         return pin, ImportedRoot(root, options.name, entry.size, entry.type, pinned=True)
 
     def _check_name(self, session: Session, name: str, is_part: bool = False) -> None:

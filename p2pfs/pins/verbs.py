@@ -236,7 +236,10 @@ class Stat(NamedTuple):
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
     encryption: str | None = None
-    """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`. `cid` and `bytes` then describe the ciphertext."""
+    """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`. `cid` and `bytes` then describe the ciphertext.
+
+    For what a client has encrypted, what opens it: `link`, `key-file` or `passphrase`; `client` if that is not known.
+    """
 
 
 class Resolved(NamedTuple):
@@ -304,6 +307,7 @@ class ListedPin(NamedTuple):
     until: float | None = None
     versions: int | None = None
     type: str | None = None
+    encrypted: bool = False
 
 
 class PageRequest(NamedTuple):

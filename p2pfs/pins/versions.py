@@ -19,6 +19,7 @@ from p2pfs.formats.ipld import unixfs, varint
 from p2pfs.formats.ipld.balanced import DagLink
 from p2pfs.formats.ipld.cid import CID, DAG_PB
 from p2pfs.formats.version_refs import PIN_SCHEME
+from p2pfs.pins.encrypted_pins import is_encrypted
 from p2pfs.pins.find_version import find_version
 from p2pfs.pins.inform_holders import PinPublisher
 from p2pfs.pins.verbs import ListedPin, StoreOptions
@@ -126,7 +127,7 @@ class Versions:
             coding=None if pin.coding is None else str(pin.coding),
             expires=None if pin.expires is None else pin.expires / 1000,
             until=pin.removed_ms / 1000 + self.config().storage.gc_grace if pin.removed else None,
-            versions=versions, type=kind,
+            versions=versions, type=kind, encrypted=is_encrypted(pin),
         )
 
     def local_type(self, pin: Pin) -> str | None:

@@ -32,6 +32,7 @@ from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import RowKey, prefix_end
 from p2pfs.net.client_connection import Connection
+from p2pfs.pins.encrypted_pins import is_encrypted
 from p2pfs.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.protocol import wire
 from p2pfs.protocol.limits import Limit
@@ -82,6 +83,8 @@ class Targets:
             raise
         if resolved.row_key is not None:
             return self._object_target(ref, resolved.row_key)
+        if self.resolver.is_encrypted_pin(resolved):
+            raise errors.Encrypted.by_client(ref)
         kind = self.reader.entry(resolved.cid).type
         if kind == "file" and ref.endswith("/") and (folder := self._folder_target(spelled)):
             return folder
@@ -215,6 +218,8 @@ class Lookup:
         return self._below(pin, path.split("/"))
 
     def _below(self, pin: Pin, names: Sequence[str]) -> Opened:
+        if is_encrypted(pin):
+            raise no_such_file()
         path = [name.encode("utf-8", "surrogateescape") for name in names if name]
         self._targets.stripes.loader.reads.note_read(pin.cid)
         (*_, cid), tsize = self._paths.resolve(pin.cid, path)
@@ -274,7 +279,7 @@ class Lookup:
 
 @functools.lru_cache(16)  # a download asks for each file
 def _private_paths(notes: PinNotes | None) -> frozenset[str]:
-    with contextlib.suppress(errors.Malformed):  # they are encrypted, and so is all that the link gives
+    with contextlib.suppress(errors.Malformed):  # they are of a later version
         return frozenset(SourceNotes.decode(notes.data).private if notes else ())
     return frozenset()
 

@@ -10,7 +10,7 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.source_notes import SourceNotes
 from p2pfs.local.origin import Origin
-from p2pfs.pins.verbs import NOTES, ByRef
+from p2pfs.pins.verbs import NOTES, ByRef, Notes
 lazy from p2pfs.catalog.pin_notes import PinNotes
 
 
@@ -26,6 +26,8 @@ class GetOptions(NamedTuple):
     """For the update with which a plain get completes its target: no file that is there is replaced."""
     like: str | None = None
     """The path of a local file to take as the old version of a single file."""
+    notes: Notes | None = None
+    """What the node has said about the REF, if it was asked already."""
 
     def of_unscanned(self, private: Iterable[str] = ()) -> Origin:
         """Return the origin of objects or shared files, which say only whether they were private."""
@@ -38,7 +40,7 @@ class GetOptions(NamedTuple):
     ) -> Origin:
         """Ask for the notes of a REF that was resolved to `cid`. `unseal` and `path` are for encrypted content."""
         with contextlib.suppress(errors.Malformed):  # the notes of encrypted content cannot be read without its key
-            found = calls.call(deadline, NOTES, ByRef(ref))
+            found = self.notes or calls.call(deadline, NOTES, ByRef(ref))
             if cid in (None, found.cid):  # otherwise the name has just got another version
                 notes = [SourceNotes.decode(unseal(PinNotes.parse(it).data)) for it in found.notes]
                 base = [*(it.encode("utf-8", "surrogateescape") for it in found.path), *path]
