@@ -48,7 +48,7 @@ def encryption(page: Pages, a: Machine, *_: Machine) -> None:
     for get in gets:
         a.alice(get.replace("p2pfs:bafkrei…#k=AAEC…", link))
     a.alice("cmp back diary.txt; cmp again diary.txt")
-    a.root(f"KEY={key}\n" + page("p2pfs-cli get bafkrei", **{"bafkrei…": cid}) + "cmp file ~alice/diary.txt")
+    a.root(f"KEY={key}\n" + page("p2pfs-cli get ipfs://bafkrei", **{"bafkrei…": cid}) + "cmp file ~alice/diary.txt")
 
 
 def http(page: Pages, a: Machine, *_: Machine) -> None:

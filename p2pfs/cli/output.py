@@ -6,6 +6,7 @@ import io
 import json
 import os
 import re
+import stat
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -322,6 +323,15 @@ def require_stdout() -> None:
     """Raise UsageError if standard output is closed (`>&-`), because results such as a CID would be lost."""
     if sys.stdout is None:
         raise errors.UsageError("standard output is closed; give it a file, a pipe or /dev/null")
+
+
+def is_stdout_discarded() -> bool:
+    """Return whether standard output is /dev/null."""
+    try:
+        info = os.fstat(sys.stdout.fileno())
+    except OSError:  # a program has replaced it with an object of its own
+        return False
+    return stat.S_ISCHR(info.st_mode) and info.st_rdev == os.stat(os.devnull).st_rdev
 
 
 def silence_stdout() -> None:

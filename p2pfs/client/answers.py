@@ -21,6 +21,8 @@ class PinRow(NamedTuple):
     """When it was pinned, as Unix time in seconds."""
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`. `replicas` then applies to blocks outside stripes."""
+    encrypted: bool = False
+    """Whether a client has encrypted it. `cid`, `size` and `sha256` then describe the ciphertext."""
 
 
 class Listed(NamedTuple):
@@ -43,6 +45,8 @@ class Listed(NamedTuple):
     replicas: int | None = None
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
+    encrypted: bool = False
+    """As in `PinRow`."""
 
 
 class Granted(NamedTuple):
@@ -118,6 +122,8 @@ class InFolder(NamedTuple):
     """`folder`, which has only a name, `file`, `directory` or `symlink`."""
     size: int | None
     created: float | None
+    encrypted: bool = False
+    """As in `PinRow`."""
 
 
 class Updated(NamedTuple):

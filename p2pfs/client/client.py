@@ -2,7 +2,6 @@
 
 from p2pfs.client.api.admin import AdminApi
 from p2pfs.client.api.backup import RecoveryApi, RecoveryKitApi
-from p2pfs.client.api.diff import DiffApi
 from p2pfs.client.api.disks import DisksApi
 from p2pfs.client.api.du import DuApi
 from p2pfs.client.api.folders import FoldersApi
@@ -15,7 +14,7 @@ from p2pfs.client.api.shares import SharesApi
 
 
 class Client(
-    OpenApi, DiffApi, FoldersApi, DuApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi, MirrorsApi,
+    OpenApi, FoldersApi, DuApi, AdminApi, DisksApi, RecoveryApi, SharesApi, MasterKeysApi, MirrorsApi,
     RecoveryKitApi, GrantsApi, SearchApi,
 ):
     """A client of a p2pfs node, reached over its control socket or at HOST:PORT.

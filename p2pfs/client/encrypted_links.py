@@ -49,13 +49,14 @@ class LinkTarget(NamedTuple):
 class EncryptedRef:
     """Implements the `Client` operations for a link to encrypted content."""
 
-    def __init__(self, calls: Calls, secrets: Secrets, ref: str, deadline: Deadline) -> None:
-        """Raises UsageError if the REF is not a link."""
-        self.link = EncryptedLink.parse(ref)
+    def __init__(self, calls: Calls, secrets: Secrets, link: EncryptedLink, deadline: Deadline, name: str = "") -> None:
+        """`name` is the REF by which the link was found, after which a download is named."""
+        self.link = link
         self._calls = calls
         self._secrets = secrets
         self._deadline = deadline
         self._full_ref = "/".join((str(self.link.cid), *self.link.path))
+        self._naming_ref = name or self._full_ref
         self._part_key = hashlib.sha256(os.fsencode(self._full_ref)).hexdigest()
         """Entries inside a root have no CID of their own, so the path distinguishes their partial downloads."""
 
@@ -84,7 +85,7 @@ class EncryptedRef:
         target = self.resolve()
         info = self._stat(target.node_ref)._replace(
             type=target.type, size=None, entries=None, target=target.symlink, sha256=None, mode=target.attrs.mode,
-            mtime=_listed_time(target.attrs),
+            mtime=_listed_time(target.attrs), encryption=self.link.kind,
         )
         if target.type == "file":
             return info._replace(size=self.open_file().size)
@@ -110,7 +111,7 @@ class EncryptedRef:
         """Download and decrypt the content, publish it atomically, and return its local path."""
         target = self.resolve()
         info = self._describe_root()
-        dest = download_get.choose_target(self._full_ref, info, path, self._part_key)
+        dest = download_get.choose_target(self._naming_ref, info, path, self._part_key)
         with part_files.local_errors(target=dest):
             if target.type == "directory" and is_unfinished(dest, self._part_key):
                 return self.update(dest, options._replace(only_adds=True), tally).path
@@ -127,7 +128,7 @@ class EncryptedRef:
         """Synchronize a local directory with the encrypted one."""
         target = self._resolve_as("directory", "; only directories are updated")
         info = self._describe_root()
-        dest = path or part_files.name_for(self._full_ref, info.cid, info.pins)
+        dest = path or part_files.name_for(self._naming_ref, info.cid, info.pins)
         if should_update(dest, options):
             update = EncryptedDirUpdate(self._calls, self._deadline, tally, None, target.key, self.link.path)
             origin = self._origin(target, options)

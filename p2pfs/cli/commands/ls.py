@@ -91,7 +91,9 @@ def _rows(call: Invocation, ref: str | None, is_interactive: bool) -> Iterator[L
     for row in listing:
         has_match = True
         yield row
-        if is_recursive and (getattr(row, "type", None) or call.client.stat(row.cid).type) == "directory":
+        if not is_recursive or row.encrypted:  # each encrypted directory may need another key
+            continue
+        if (getattr(row, "type", None) or call.client.stat(row.cid).type) == "directory":
             yield from _contents(call, str(row.cid), row.name or str(row.cid))
     if ref is not None and not has_match:
         raise errors.NotFound(f"no name matches {ref!r}")
@@ -147,7 +149,10 @@ def _policy(row: Listable) -> str:
 
 def _title(row: Listable) -> str:
     older = (getattr(row, "versions", None) or 1) - 1
-    return (printable(row.name).replace("\n", "?") or "(no name)") + (f" (+{older} older)" if older > 0 else "")
+    title = printable(row.name).replace("\n", "?") or "(no name)"
+    if older > 0:
+        title += f" (+{older} older)"
+    return f"{title} (encrypted)" if getattr(row, "encrypted", False) else title
 
 
 def _row_date(row: Listable) -> float | None:
@@ -201,7 +206,10 @@ def _versions(call: Invocation, name: str) -> int:
         if until != last_until:
             call.output.result({}, f"removed; restore brings them back, the newest first, until {until}:")
             last_until = until
-        call.output.result({}, f"{row.cid!s:<59}  {date(row.created)}" + (f"  {size(row.size):>8}" if is_wide else ""))
+        line = f"{row.cid!s:<59}  {date(row.created)}"
+        if is_wide:
+            line += f"  {size(row.size):>8}"
+        call.output.result({}, f"{line}  encrypted" if row.encrypted else line)
     return 0
 
 

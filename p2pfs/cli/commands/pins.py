@@ -19,6 +19,10 @@ lazy from p2pfs.health.verbs import Room
 lazy from p2pfs.pins.verbs import Removed, Stat
 
 MAX_LOCATED_BLOCKS = 20_000
+NEEDED_KEYS: dict[str | None, str] = {
+    "link": "its link opens it", "key-file": "its key file opens it", "passphrase": "its passphrase opens it",
+    "client": "the block that says how cannot be read",
+}
 
 
 def stat(call: Invocation) -> int:
@@ -34,7 +38,7 @@ def stat(call: Invocation) -> int:
             ("mode", "-" if info.mode is None else f"{info.mode & 0o7777:04o}"),
             ("blocks", f"{info.blocks}, {exact_bytes(info.bytes)}"), ("entries", number(info.entries)),
             ("target", one_line(info.target or "-")), ("sha256", info.sha256 or "-"),
-            ("sse", "-" if info.encryption is None else f"{info.encryption}; the CID gives the ciphertext"),
+            _encryption_line(info),
             ("pins", ", ".join(name or "(no name)" for name in info.pins) or "none"), *_parity_lines(info, found),
         ]
         text = "\n".join(f"{title:<9}{text}" for title, text in lines if text != "-")
@@ -42,6 +46,12 @@ def stat(call: Invocation) -> int:
         call.output.result(jsonable(info) | measured, text + "\n" * (len(call.refs) > 1))
 
     return call.for_each(call.refs, stat_ref, without_key)
+
+
+def _encryption_line(info: Stat) -> tuple[str, str]:
+    if info.encryption in NEEDED_KEYS:
+        return "key", f"encrypted; {NEEDED_KEYS[info.encryption]}"
+    return "sse", "-" if info.encryption is None else f"{info.encryption}; the CID gives the ciphertext"
 
 
 def _locate(call: Invocation, ref: str, info: Stat) -> Explanation | None:

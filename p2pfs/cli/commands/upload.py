@@ -6,13 +6,13 @@ import os
 import sys
 import warnings
 from collections.abc import Iterator, Sequence
-from typing import TypedDict
+from typing import Literal, TypedDict
 
 from p2pfs import errors
 from p2pfs.base.terminal import printable
 from p2pfs.buckets.names import SCHEME
 from p2pfs.cli.invocation import Invocation, jsonable, number, plural, size
-from p2pfs.cli.output import one_line, print_stderr
+from p2pfs.cli.output import is_stdout_discarded, one_line, print_stderr
 lazy from p2pfs.client.answers import StoredObjects
 lazy from p2pfs.client.part_files import local_errors
 lazy from p2pfs.client.upload.exclude import build_selection
@@ -51,6 +51,7 @@ def store(call: Invocation) -> int:
         raise errors.UsageError("--name cannot be used with several PATHs")
     replicas = call.count("--replicas")
     preserve = True if call.options["--preserve"] else False if call.options["--no-preserve"] else None
+    encrypt = _checked_encryption(call)
     warn_name_clashes(call, paths)
     is_complete, lost = True, set[str]()
 
@@ -68,7 +69,7 @@ def store(call: Invocation) -> int:
         ):
             stored = call.client.store(
                 source, name=name, replicas=replicas, chunker=call.options["--chunker"], hash=call.options["--hash"],
-                dry_run=call.options["--dry-run"], encrypt=call.encrypt, progress=progress,
+                dry_run=call.options["--dry-run"], encrypt=encrypt, progress=progress,
                 strict=bool(call.options["--strict"]), preserve=preserve, keep=call.count("--keep"),
                 expires_s=call.age("--expires"), sha256=not call.options["--no-sha256"],
                 parity=call.options["--parity"], like=call.options["--like"], rehash=bool(call.options["--rehash"]),
@@ -87,6 +88,17 @@ def store(call: Invocation) -> int:
         hint = "this is preserved only inside a directory" if preserve else "--preserve keeps it"
         call.output.remark(f"some files are {kinds}, which they will not be when you get them back; {hint}")
     return code or (0 if is_complete else SKIPPED_EXIT)
+
+
+def _checked_encryption(call: Invocation) -> str | Literal[False]:
+    """Return the source of the key, if any. Raises UsageError if the only copy of the key would be thrown away."""
+    key_source = call.client._secrets.key_source(call.encrypt)
+    if key_source == "link" and is_stdout_discarded() and not call.options["--dry-run"]:
+        raise errors.UsageError(
+            "nothing was stored: only its link could open this, and standard output goes to /dev/null; keep the "
+            "output, give --key-file, or set key = key-file in client.ini"
+        )
+    return key_source or False
 
 
 def _store_folder(call: Invocation, path: str) -> StoredObjects:

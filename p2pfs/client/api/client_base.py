@@ -15,9 +15,12 @@ from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.settings import NodeLocation, find
 from p2pfs.formats.crypt import is_link
 from p2pfs.protocol.verbs import Streaming, Verb
+lazy from p2pfs.client import encrypted_names
 lazy from p2pfs.client.download import decrypt
 lazy from p2pfs.client.encrypted_links import EncryptedRef
+lazy from p2pfs.client.encrypted_names import EncryptedPin
 lazy from p2pfs.formats.crypt.encrypted_content import EncryptedContent
+lazy from p2pfs.formats.crypt.links import EncryptedLink
 
 
 @checks_arguments
@@ -42,7 +45,7 @@ class ClientBase:
 
         `timeout_s` limits each operation as a whole. Without it, an operation runs as long as it makes progress, and
         fails after 60 s of silence. `key_file` and `passphrase` (text, bytes or a function called on demand) are for
-        encrypted content whose link does not contain the key.
+        encrypted content, unless it is read by a link that contains the key.
         """
         self.timeout_s = timeout_s
         self._secrets = Secrets(key_file, passphrase)
@@ -86,7 +89,28 @@ class ClientBase:
         return decrypt.find_object(self._calls, ref, self._deadline())
 
     def _encrypted(self, link: str) -> EncryptedRef:
-        return EncryptedRef(self._calls, self._secrets, link, self._deadline())
+        return EncryptedRef(self._calls, self._secrets, EncryptedLink.parse(link), self._deadline())
+
+    def _find_encrypted(self, ref: str) -> EncryptedRef | None:
+        """Return what decrypts a link, or another REF of what a client has encrypted. Raises NotFound."""
+        if is_link(ref):
+            return self._encrypted(ref)
+        pin = self._encrypted_pin(ref)
+        return None if pin is None else self._unlock(pin)
+
+    def _encrypted_pin(self, ref: str) -> EncryptedPin | None:
+        return encrypted_names.find(self._calls, ref, self._deadline())
+
+    def _encrypted_pin_to_list(self, ref: str) -> EncryptedPin | None:
+        """For a REF that may also be a folder of names or objects, which resolves to nothing."""
+        try:
+            return self._encrypted_pin(ref)
+        except (errors.NotFound, errors.Unavailable, errors.Unready):
+            return None
+
+    def _unlock(self, pin: EncryptedPin) -> EncryptedRef:
+        link = pin.link(self._calls, self._secrets, deadline := self._deadline())
+        return EncryptedRef(self._calls, self._secrets, link, deadline, pin.ref)
 
     def _node_ref(self, ref: Ref) -> str:
         """Return the REF to send to the node. An encrypted link becomes the REF of its ciphertext, without the key."""

@@ -1,5 +1,6 @@
 """Client methods that compare versions, and that say which version a date means."""
 
+import contextlib
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -36,7 +37,7 @@ class DiffApi(GetApi):
         """Return the changes from `old` to `new`, sorted by path. Each has `change`, `path` and `type`.
 
         One side may be local: a `Path`, or text that begins with `/`, `./` or `../`. Local entries that `store` would
-        leave out with the same `exclude` and `exclude_from` do not count as added. A link to encrypted content can be
+        leave out with the same `exclude` and `exclude_from` do not count as added. What a client has encrypted can be
         compared only with a local path. Equal subtrees are not read, nor are local files that are cached as equal.
         """
         if is_local(old) and is_local(new):
@@ -44,7 +45,7 @@ class DiffApi(GetApi):
         if not is_local(old) and not is_local(new):
             if exclude or exclude_from:
                 raise errors.UsageError("exclude patterns apply to a local directory, but both sides are stored")
-            if is_link(old) or is_link(new):
+            if any(is_link(side) or self._encrypted_pin(ref_text(side)) for side in (old, new)):
                 raise errors.Unsupported(
                     "encrypted content can be compared only with a local path, because its CIDs differ with each "
                     "store; get one of the two, and compare the other with that"
@@ -57,7 +58,8 @@ class DiffApi(GetApi):
         ref, path = (ref_text(new), local_path(str(old))) if is_local(old) else (ref_text(old), local_path(str(new)))
         selection = build_selection(path, exclude, exclude_from, strict=False)
         with local_errors(target=path):
-            changes = self._encrypted(ref).compare(path) if is_link(ref) else self._compare_local(ref, path)
+            encrypted = self._find_encrypted(ref)
+            changes = encrypted.compare(path) if encrypted else self._compare_local(ref, path)
         changes = compare.without_excluded(changes, path, selection)
         return iter(changes if is_local(old) else compare.reverse(changes))
 
@@ -72,13 +74,20 @@ class DiffApi(GetApi):
 
         Raises Unavailable if the answer depends on nodes or disks that are down.
         """
+        text = ref_text(ref)
         try:
-            self._root(self._node_ref(ref))
+            pin = None if is_link(text) else self._encrypted_pin(text)
+            if pin is None:
+                self._resolve_if_plain(text)
+            elif pin.path:
+                self._unlock(pin).resolve()
         except errors.NotFound:
             return False
-        except errors.Encrypted:
-            return True
         return True
+
+    def _resolve_if_plain(self, ref: str) -> None:
+        with contextlib.suppress(errors.Encrypted):
+            self._root(self._node_ref(ref))
 
     def with_time_zone(self, ref: str) -> str:
         """Add this machine's time zone to `NAME@DATE`, as other methods require. A name or other REF is unchanged."""
@@ -88,7 +97,7 @@ class DiffApi(GetApi):
         if dated is None or dated.zone:
             return ref
         try:
-            self.exists(ref)
+            self._resolve_if_plain(ref)
         except (errors.Unreachable, errors.DeadlinePassed):
             raise
         except errors.P2pfsError as error:

@@ -19,11 +19,13 @@ from p2pfs.client.tally import Tally, Transferred
 from p2pfs.formats.crypt import is_link
 from p2pfs.local.file_selection import SkippedEntry
 from p2pfs.pins.verbs import READ, ReadRange
+lazy from p2pfs.client import encrypted_names
 lazy from p2pfs.client.download import decrypt
 lazy from p2pfs.client.download import export_car as download_export_car
 lazy from p2pfs.client.download import get as download_get
 lazy from p2pfs.client.download.get_options import GetOptions
 lazy from p2pfs.client.download.remote_file import RemoteFile
+lazy from p2pfs.client.encrypted_links import EncryptedRef
 lazy from p2pfs.client.mount import block_cache, roots, server
 lazy from p2pfs.client.rpc.deadline import Deadline
 lazy from p2pfs.client.share import get as share_get
@@ -36,6 +38,7 @@ BUFFER_BYTES = 128 * 1024
 MOUNT_CACHE_BYTES, MIN_MOUNT_CACHE_BYTES = 32 * 1024 * 1024, 16 * 1024 * 1024
 MOUNT_TIMEOUT_S = 30.0
 MOUNT_CONNECTIONS = 16
+_NO_LIKE = "--like works neither with encrypted content nor with a share link"
 
 
 @checks_arguments
@@ -95,7 +98,7 @@ class GetApi(ClientBase):
         ref, options = ref_text(ref), GetOptions(force, delete, dry_run, use_umask, on_assumed_private)
         if like is not None:
             if is_link(ref) or is_share_link(ref):
-                raise errors.UsageError("--like works neither with encrypted content nor with a share link")
+                raise errors.UsageError(_NO_LIKE)
             options = options._replace(like=local_path(like))
         if update:
             return self._update(ref, None if path is None else local_path(path), options, progress)
@@ -108,14 +111,27 @@ class GetApi(ClientBase):
         tally = Tally(deadline := self._deadline(), progress)
         if is_share_link(ref):
             target = self._get_shared(ref, target, options, deadline, tally, on_left_out)
-        elif is_link(ref):
-            target = self._encrypted(ref).get(target, options, tally)
         else:
-            target = download_get.get(self._calls, ref, target, options, deadline, tally)
+            encrypted, options = self._examine(ref, options)
+            if encrypted is None:
+                target = download_get.get(self._calls, ref, target, options, deadline, tally)
+            else:
+                target = encrypted.get(target, options, tally)
         summary = tally.finish()
         if on_summary is not None:
             on_summary(summary)
         return Path(target)
+
+    def _examine(self, ref: str, options: GetOptions) -> tuple[EncryptedRef | None, GetOptions]:
+        """Like `_find_encrypted`. For plain content the options get its notes, which saves a round trip."""
+        if is_link(ref):
+            return self._encrypted(ref), options
+        found = encrypted_names.examine(self._calls, ref, self._deadline())
+        if not isinstance(found, encrypted_names.EncryptedPin):
+            return None, options._replace(notes=found)
+        if options.like is not None:
+            raise errors.UsageError(_NO_LIKE)
+        return self._unlock(found), options
 
     def _get_shared(
         self, link: str, path: str | None, options: GetOptions, deadline: Deadline, tally: Tally,
@@ -133,10 +149,12 @@ class GetApi(ClientBase):
         with local_errors(target=path):
             if is_share_link(ref):
                 result = share_update.update(ref, path, options, deadline, tally)
-            elif is_link(ref):
-                result = self._encrypted(ref).update(path, options, tally)
             else:
-                result = download_get.update(self._calls, ref, path, options, deadline, tally)
+                encrypted, options = self._examine(ref, options)
+                if encrypted is None:
+                    result = download_get.update(self._calls, ref, path, options, deadline, tally)
+                else:
+                    result = encrypted.update(path, options, tally)
         return result._replace(**tally.finish()._asdict())
 
     def open(self, ref: Ref) -> io.BufferedReader:
@@ -148,8 +166,8 @@ class GetApi(ClientBase):
         ref = ref_text(ref)
         if is_share_link(ref):
             raise errors.Unsupported("a share link cannot be opened as a file object; use get or read")
-        if is_link(ref):
-            file = self._encrypted(ref).open_file()
+        if encrypted := self._find_encrypted(ref):
+            file = encrypted.open_file()
         else:
             try:
                 info = self._call(READ, ReadRange(ref, 0, 0))
@@ -162,7 +180,7 @@ class GetApi(ClientBase):
 
     def _read_opened(self, ref: str, cid: CID, offset: int, length: int) -> Iterator[bytes]:
         try:
-            yield from self.read(cid, offset, length)
+            yield from self._read_plain(str(cid), offset, length)
         except errors.Unavailable as error:
             raise error.about(ref) from None
 
@@ -182,7 +200,11 @@ class GetApi(ClientBase):
         self._calls.pool.max_idle = MOUNT_CONNECTIONS
         node = block_cache.Remote(self._calls, self.timeout_s or MOUNT_TIMEOUT_S)
         text = None if ref is None else ref_text(ref)
-        source = self._encrypted(text) if text and is_link(text) else text
+        source: str | EncryptedRef | None = text
+        if text and is_link(text):
+            source = self._encrypted(text)
+        elif text and (pin := self._encrypted_pin_to_list(text)):
+            source = self._unlock(pin)
         root = roots.find_root(block_cache.Blocks(node, cache_bytes or MOUNT_CACHE_BYTES), source)
         node.is_patient = True
         with server.mounted(local_path(path), allow_other) as fd:
@@ -204,8 +226,8 @@ class GetApi(ClientBase):
         if is_share_link(ref):
             yield from http_reader.read(ref, offset, length, self._deadline())
             return
-        if is_link(ref):
-            yield from map(bytes, self._decrypt(self._encrypted(ref).file(), offset, length))
+        if encrypted := self._find_encrypted(ref):
+            yield from map(bytes, self._decrypt(encrypted.file(), offset, length))
             return
         try:
             yield from self._read_plain(ref, offset, length)

@@ -66,9 +66,15 @@ class NamesApi(ClientBase):
             raise errors.UsageError(f"{SCHEME} names no bucket; use buckets() to list them")
         if is_link(ref):
             return ResponseStream(self._encrypted(ref).ls(recursive))
-        if recursive:
-            return ResponseStream(self._walk(self._deadline(), ref))
-        return self._rows(LIST, ByRef(ref))
+        return ResponseStream(self._entries(ref, recursive))
+
+    def _entries(self, ref: str, recursive: bool) -> Generator[Entry]:
+        if pin := self._encrypted_pin_to_list(ref):
+            yield from self._unlock(pin).ls(recursive)
+        elif recursive:
+            yield from self._walk(self._deadline(), ref)
+        else:
+            yield from self._rows(LIST, ByRef(ref))
 
     def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry]:
         if depth > MAX_TREE_DEPTH:
@@ -142,10 +148,12 @@ class NamesApi(ClientBase):
         return self._rows(VERSIONS, ByName(name))
 
     def stat(self, ref: Ref) -> Stat:
-        """Return information about a root or a path inside it."""
+        """Return information about a root or a path inside it. An encrypted root needs no key, unless by its link."""
         ref = ref_text(ref)
         if is_link(ref):
             return self._encrypted(ref).stat()
+        if pin := self._encrypted_pin(ref):
+            return self._unlock(pin).stat() if pin.path else pin.stat(self._calls, self._deadline())
         try:
             return self._call(STAT, ByRef(ref))
         except errors.Encrypted:

@@ -1,6 +1,7 @@
 """Shows the pins as one tree: names with slashes are folders, and a stored directory goes on below its name."""
 
 import errno
+import functools
 import os
 from collections.abc import Iterable, Iterator
 from itertools import batched
@@ -8,6 +9,7 @@ from typing import Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.base.batched import batched_by_weight
+from p2pfs.client import encrypted_names
 from p2pfs.client.api.client_base import ClientBase
 from p2pfs.formats.crypt import is_link
 from p2pfs.formats.ipld.cid import CID, begins_with_cid
@@ -51,20 +53,29 @@ class Item(NamedTuple):
     """Whether the path is a name. Other content cannot be changed."""
     files_bytes: int | None = None
     """The size of all files in a pinned directory, if it was listed in its folder."""
+    is_encrypted: bool = False
+    """Whether a client has encrypted the pin. Its type is then `file`, so that no walk enters the ciphertext."""
 
     @classmethod
     def of(cls, path: str, found: Found) -> Item | None:
-        """Return what LOOKUP has found."""
+        """Return what LOOKUP has found. Raises Encrypted for a path that only a key could follow."""
+        if found.is_encrypted and found.inside:
+            if found.is_folder:
+                return cls(path, is_folder=True)
+            raise errors.Encrypted.by_client(path)
         if found.cid is None or found.root is None:
             return cls(path, is_folder=True) if found.is_folder else None
         source, is_pin = Source(found.cid, found.root, found.inside), found.is_name and not found.inside
-        return cls(path, found.type, found.size, source, found.created, found.is_folder, is_pin)
+        item = cls(path, found.type, found.size, source, found.created, found.is_folder, is_pin)
+        return item._replace(type="file", is_encrypted=True) if found.is_encrypted else item
 
     def info(self) -> dict[str, Any]:
         """Describe it for fsspec. With the CID, the tokens that Dask and caches derive from this follow the content."""
         info = {"name": self.path, "type": "link" if self.type == "symlink" else self.type, "size": self.size}
         if self.source is not None:
             info |= {"cid": str(self.source.cid), "mtime": self.created}
+        if self.is_encrypted:
+            info["encrypted"] = True
         return info
 
 
@@ -88,6 +99,15 @@ class Names:
         for part in batched_by_weight(distinct, lambda it: _MAX_JSON_CHAR_BYTES * (len(it) + 1), MAX_MESSAGE):
             for batch in map(list, batched(part, MAX_PATHS)):
                 found.update(zip(batch, self._client._rows(LOOKUP, Paths(batch, is_certain)), strict=True))
+        return self._with_encryption(found)
+
+    def _with_encryption(self, found: dict[str, Found]) -> dict[str, Found]:
+        """A node of 0.10.0 does not say what is encrypted. It calls that private, or finds nothing in it."""
+        calls, deadline = self._client._calls, self._client._deadline()
+        is_encrypted = functools.cache(lambda root: encrypted_names.is_encrypted(calls, root, deadline))
+        for path, row in found.items():
+            if row.is_encrypted is None and row.root is not None and (row.is_private or row.cid is None):
+                found[path] = row._replace(is_encrypted=is_encrypted(row.root))
         return found
 
     def items(self, paths: Iterable[str]) -> dict[str, Item | None]:
@@ -139,13 +159,14 @@ class Names:
             entries = [it for it in entries if it.name not in pathless]
             # Only the node knows whether a root with links is a file.
             described = self.lookup((it.name for it in entries if it.cid and not it.cid.is_leaf), is_certain=False)
-            for name, cid, size, created, _, has_folder, *_ in entries:
+            for name, cid, size, created, _, has_folder, is_encrypted, *_ in entries:
                 if cid is None:
                     yield Item(name.removesuffix("/"), is_folder=True)
                 elif name not in described:
-                    yield Item(name, "file", size, Source(cid, cid), created, has_folder, is_pin=True)
+                    source = Source(cid, cid)
+                    yield Item(name, "file", size, source, created, has_folder, is_pin=True, is_encrypted=is_encrypted)
                 elif item := Item.of(name, described[name]):
-                    yield item._replace(files_bytes=size) if item.type == "directory" else item
+                    yield item._replace(files_bytes=size) if described[name].type == "directory" else item
 
 
 class RememberedNames(Names):

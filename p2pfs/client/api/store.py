@@ -71,7 +71,8 @@ class StoreApi(BucketsApi):
 
         `encrypt` encrypts the content before it leaves this process (docs/ENCRYPTION.md). Pass True, False, None (use
         client.ini) or the source of the key: "link" (the link contains it), "key-file", "passphrase" or "convergent".
-        Refer to the content by `Stored.link` afterwards. Its pin is unnamed unless `name` is given.
+        Its pin is unnamed unless `name` is given. With "link", only `Stored.link` opens the content, so a named store
+        raises UsageError if client.ini alone has chosen that. Otherwise its name or CID and the key are enough.
 
         Raises NotFound, Refused (for a special file or one that changes while it is read), NoSpace, TooFewNodes and
         others.
@@ -109,6 +110,12 @@ class StoreApi(BucketsApi):
             return self._store_object(source, name, options, encrypt, progress, reuse)
         if (key_source := self._secrets.key_source(encrypt)) is not None:
             _check_encrypted(reuse)
+            if key_source == "link" and encrypt is None and name and not options.dry_run:
+                # The caller has not asked for a link, and so means to read this by its name.
+                raise errors.UsageError(
+                    f"client.ini encrypts {name[:200]!r} so that only its link opens it; set key = key-file there, or "
+                    "pass encrypt=True and keep the link of the result"
+                )
             return upload_encrypt.store(
                 self._calls, source, options, self._secrets, key_source, self._deadline(), progress, selection
             )

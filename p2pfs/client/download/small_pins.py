@@ -29,7 +29,7 @@ def get(calls: Calls, deadline: Deadline, files: Mapping[str, Found], options: G
     """Yield the result for each local path that is new or up to date. The others are left to an ordinary update."""
     new: list[tuple[str, CID]] = []
     for path, it in files.items():
-        if it.cid is None or not it.cid.is_leaf or it.cid.is_identity or it.size > MAX_SMALL:
+        if it.is_encrypted or it.cid is None or not it.cid.is_leaf or it.cid.is_identity or it.size > MAX_SMALL:
             continue
         if not os.path.lexists(path):
             new.append((path, it.cid))

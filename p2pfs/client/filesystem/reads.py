@@ -37,9 +37,11 @@ class Wanted(NamedTuple):
 
     @classmethod
     def of(cls, path: str, item: Item | None, start: int | None = None, stop: int | None = None) -> Wanted:
-        """`start` and `stop` are as in a slice. Raises OSError unless the item is a file."""
+        """`start` and `stop` are as in a slice. Raises OSError unless the item is a file, and Encrypted."""
         if item is None:
             raise os_error(errno.ENOENT, path)
+        if item.is_encrypted:
+            raise errors.Encrypted.by_client(path)
         if item.type == "symlink":
             raise os_error(errno.ELOOP, path, "a symbolic link, which only Client.get restores")
         if item.source is None or item.type != "file":
@@ -117,7 +119,7 @@ def _read_ranges(client: Client, batch: list[Wanted]) -> list[Outcome]:
 def _read_file(client: Client, source: Source, ranges: list[Range]) -> bytes:
     """Return ascending ranges that do not overlap, joined. The node reads each leaf once."""
     if len(ranges) == 1:
-        pieces = client.read(source.ref, ranges[0][0], delta.total_bytes(ranges))
+        pieces = client._read_plain(source.ref, ranges[0][0], delta.total_bytes(ranges))
     else:
         pieces = zstd_frames.unpack(client._calls.stream(client._deadline(), RANGES, FileRanges(source.ref, ranges)))
     (buffer := io.BytesIO()).writelines(pieces)  # a join would hold everything twice

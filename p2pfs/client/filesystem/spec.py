@@ -74,6 +74,8 @@ class P2pfsFileSystem(Tree):
             raise ValueError(f"mode {mode!r}: a file is read, written or appended to")
         writer = self._writer({path}, mode == "xb", kwargs)
         old = self._item(path) if mode == "ab" else None
+        if old is not None and old.is_encrypted:
+            raise errors.Encrypted.by_client(path)
         is_hidden = old is not None and not self._public([old])
         file = (VersionWriter if autocommit else DeferredWriter)(
             path, partial(writer.store, path, is_hidden=is_hidden, like=kwargs.get("like"))

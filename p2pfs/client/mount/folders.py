@@ -20,13 +20,25 @@ from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 from p2pfs.pins.verbs import FOLDER, MAX_PAGE, FolderEntry, FolderRequest
 
 MIN_WINDOW = 4
+ENCRYPTED_PIN = "a client has encrypted it; get or mount it by its own name or link, with its key"
+
+
+def pin_nodes(blocks: Blocks, pins: Sequence[FolderEntry], mtime_ns: int | None = None) -> list[Node]:
+    """Return the nodes of pins. Without `mtime_ns`, each has the time of its store."""
+    plain = [(pin.cid, mtime_ns or _created_ns(pin), pin.size) for pin in pins if pin.cid and not pin.is_encrypted]
+    nodes = iter(stored_nodes(blocks, plain))
+    return [Unreadable(ENCRYPTED_PIN) if pin.is_encrypted else next(nodes) for pin in pins]
+
+
+def _created_ns(entry: FolderEntry) -> int:
+    return round(entry.created * 1000) * 10**6
 
 
 def content_nodes(blocks: Blocks, entries: Sequence[FolderEntry], are_objects: bool) -> list[Node]:
     """Return the nodes of pins or objects."""
-    roots = [(it.cid, round(it.created * 1000) * 10**6, it.size) for it in entries if it.cid]
     if not are_objects:
-        return stored_nodes(blocks, roots)
+        return pin_nodes(blocks, entries)
+    roots = [(entry.cid, _created_ns(entry), entry.size) for entry in entries if entry.cid]
     nodes: list[Node] = []
     group = Neighbours()
     for entry, (cid, created_ns, size) in zip(entries, roots, strict=True):

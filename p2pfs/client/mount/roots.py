@@ -11,17 +11,19 @@ from functools import partial
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME, check_text, is_bucket_name, split_name
 from p2pfs.buckets.verbs import LISTOBJECTS, ObjectsRequest
+from p2pfs.client import encrypted_names
 from p2pfs.client.encrypted_links import EncryptedRef
 from p2pfs.client.mount.block_cache import Blocks
 from p2pfs.client.mount.encrypted import EncryptedFile, encrypted_directory
-from p2pfs.client.mount.folders import Folder, content_nodes
-from p2pfs.client.mount.stored_content import StoredDirectory, StoredFile, stored_node, stored_nodes
+from p2pfs.client.mount.folders import ENCRYPTED_PIN, Folder, content_nodes, pin_nodes
+from p2pfs.client.mount.stored_content import StoredDirectory, StoredFile, stored_node
 from p2pfs.client.mount.tree_nodes import (
     FRESH_S,
     Attributes,
     Directory,
     FixedDirectory,
     Node,
+    Unreadable,
     mounted_name,
 )
 from p2pfs.client.rpc.calls import Calls
@@ -150,12 +152,16 @@ class _Cids(Directory):
 
     def entries(self) -> Iterator[tuple[bytes, Node]]:
         pins = _pins(self._blocks, "")
-        while roots := [(it.cid, self.mtime_ns, it.size) for it in itertools.islice(pins, MAX_PAGE) if it.cid]:
-            yield from zip((str(it[0]).encode() for it in roots), stored_nodes(self._blocks, roots), strict=True)
+        while page := list(itertools.islice(pins, MAX_PAGE)):
+            nodes = pin_nodes(self._blocks, page, self.mtime_ns)
+            yield from zip((str(pin.cid).encode() for pin in page), nodes, strict=True)
 
     def lookup(self, name: bytes) -> Node | None:
         with contextlib.suppress(errors.BadCid, errors.NotFound):
-            return stored_node(self._blocks, CID.parse(os.fsdecode(name)), self.mtime_ns)
+            cid = CID.parse(os.fsdecode(name))
+            if self._blocks.remote.ask(lambda calls, deadline: encrypted_names.is_encrypted(calls, cid, deadline)):
+                return Unreadable(ENCRYPTED_PIN)
+            return stored_node(self._blocks, cid, self.mtime_ns)
         return None
 
 
@@ -164,7 +170,8 @@ def _pins(blocks: Blocks, name: str) -> Iterator[FolderEntry]:
     request = PageRequest(MAX_PAGE, name=name)
     while True:
         page = blocks.remote.ask(partial(Calls.call, verb=PAGE, request=request))
-        yield from (FolderEntry(it.name, it.cid, it.size, it.created) for it in page.pins)
+        for pin in page.pins:
+            yield FolderEntry(pin.name, pin.cid, pin.size, pin.created, is_encrypted=pin.encrypted)
         if page.next is None:
             return
         request = request._replace(after=page.next)

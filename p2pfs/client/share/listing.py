@@ -33,7 +33,7 @@ ITEM_BYTES = 400
 """Counted for each page, entry and folder, in addition to its text."""
 GONE = "it is listed, but was removed meanwhile or cannot be opened"
 _SYMLINK = "it is a symbolic link"
-_OBSTACLES = {"file": "", "folder": "", "symlink": _SYMLINK, "encrypted": "it is encrypted with SSE-C"}
+_OBSTACLES = {"file": "", "folder": "", "symlink": _SYMLINK, "encrypted": "it is encrypted with SSE-C, or by a client"}
 
 
 @dataclass(slots=True)

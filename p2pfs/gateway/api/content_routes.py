@@ -83,6 +83,14 @@ def path_ref(call: ApiCall) -> str:
     return call.path_arg
 
 
+def _plain_ref(call: ApiCall) -> str:
+    """Like `path_ref`, for a route that takes the stored bytes for the content. Raises Encrypted."""
+    ref = path_ref(call)
+    if call.ctx.node.is_encrypted_cid(ref):
+        raise errors.Encrypted.by_client(ref)
+    return ref
+
+
 def placement(call: ApiCall) -> PlacementSummary:
     """Summarize the REF in the query, where a browser leaves `..` in an object's key alone."""
     return summarize(call.ctx.node, path_ref(call._replace(path_arg=call.query["ref"])))
@@ -98,7 +106,7 @@ def disk_usage(call: ApiCall) -> DuResponse:
 def get(call: ApiCall) -> Response:
     """Serve a file or a byte range of it."""
     request, node = call.ctx.request, call.ctx.node
-    resolved = node.resolve(path_ref(call))
+    resolved = node.resolve(_plain_ref(call))
     if resolved.type != "file" or resolved.size is None:
         raise errors.UsageError(f"that is a {resolved.type}, not a file; /api/v1/ls/REF lists a directory")
     current, file_name = Validators(str(resolved.cid)), escaped(call.path_arg.rstrip("/").rpartition("/")[2])
@@ -213,7 +221,7 @@ _ROUTES = (
         "GET",
         "ls/{ref}",
         READ,
-        lambda call: call.ctx.node.ls(path_ref(call)),
+        lambda call: call.ctx.node.ls(_plain_ref(call)),
         "the entries of a directory",
         StreamedRows(Entry),
     ),

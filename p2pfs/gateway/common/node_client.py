@@ -5,7 +5,7 @@ from functools import partial
 from typing import NamedTuple
 
 from p2pfs import errors
-from p2pfs.client import Client
+from p2pfs.client import Client, encrypted_names
 from p2pfs.client.argument_checks import Ref
 from p2pfs.formats.crypt.encrypted_content import EncryptedContent
 from p2pfs.formats.ipld.cid import CID, begins_with_cid
@@ -74,6 +74,17 @@ class NodeClient(Client):
     def limited_to(self, limit: Limit) -> NodeClient:
         """Return a client of the same node that shares nothing with this one."""
         return NodeClient(self.address, self._calls.pool.threads, limit)
+
+    def _encrypted_pin(self, ref: str) -> None:
+        """A gateway never decrypts with the keys of the user that it runs as. The node refuses an encrypted name."""
+
+    def is_encrypted_cid(self, ref: str) -> bool:
+        """Return whether a REF begins with the CID of a pin that a client has encrypted. The node serves those."""
+        try:
+            root = CID.parse(ref.partition("/")[0])
+        except errors.BadCid:
+            return False
+        return encrypted_names.is_encrypted(self._calls, root, self._deadline())
 
     def resolve(self, ref: str) -> Resolved:
         """Resolve a REF, reading only the blocks on its path. A REF that starts with a CID is cached briefly."""

@@ -34,9 +34,11 @@ MAX_NOTED = 1000
 
 
 def file_response(request: Request, node: NodeClient, row: FileRow, is_download: bool, etag: str = "") -> Response:
-    """Respond with a sandboxed file or ranges of it; `etag` replaces its CID. Raises UsageError, Refused (SSE-C)."""
+    """Respond with a sandboxed file or ranges of it; `etag` replaces its CID. Raises UsageError, Refused."""
     if row.type != "file" or row.cid is None:
         raise errors.UsageError(f"{row.path[:200]!r} is a {row.type}, not a file; it can be downloaded as an archive")
+    if row.encryption == "client":
+        raise errors.Encrypted.by_client(row.path)
     if row.encrypted:
         raise errors.Refused(f"{row.path[:200]!r} is encrypted with SSE-C; read it through S3 with its key")
     if "Service-Worker" in request.headers:
@@ -145,7 +147,7 @@ def _obstacle(row: FileRow, name: str) -> str:
     """Return why a file cannot be in an archive, or an empty string."""
     segments = name.removesuffix("/").split("/")
     if row.encrypted:
-        return "it is encrypted with SSE-C"
+        return "a client has encrypted it" if row.encryption == "client" else "it is encrypted with SSE-C"
     is_file_with_slash = row.type != "folder" and name.endswith("/") and bool(row.size)
     if is_file_with_slash or "\0" in name or not {"", ".", ".."}.isdisjoint(segments):
         return "its name is not a valid path"

@@ -53,14 +53,14 @@ class FileRow(NamedTuple):
     objects: int | None = None
     """The number of objects in a bucket."""
     encrypted: bool = False
-    """Whether the object can be read only through S3, with its SSE-C key."""
+    """Whether only a client has its key: an object with SSE-C, or a pin that a client has encrypted."""
     locked: bool = False
     """Whether object lock protects this version."""
     removed: bool = False
     until: float | None = None
     """For a removed pin, the Unix time until which it can be restored."""
     encryption: str | None = None
-    """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`. `cid` then gives the ciphertext."""
+    """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`; for a pin, `client`. `cid` then gives the ciphertext."""
     change: str | None = None
     """In the history of an entry: `added`, `changed` or `removed`."""
 
@@ -133,12 +133,20 @@ def object_row(bucket: str, obj: Object, now_ms: int) -> FileRow:
 def pin_row(node: NodeClient, name: str, pin: ListedPin) -> FileRow:
     """Return the row of a pin."""
     cid, is_removed = pin.cid, pin.until is not None
-    # A node that has just joined may lack the root, and then gives no type.
-    kind = pin.type or ("file" if pin.sha256 else _describe(node, cid, None).type)
-    return _typed(name or f"{BY_CID}{cid}", kind, FileRow(
+    path = name or f"{BY_CID}{cid}"
+    row = FileRow(
         "", "", "", "pin", pin.size, pin.created, cid, pin.versions, str(cid) if is_removed else None,
         removed=is_removed, until=pin.until,
-    ))
+    )
+    if pin.encrypted:
+        return as_encrypted(path, row)
+    # A node that has just joined may lack the root, and then gives no type.
+    return _typed(path, pin.type or ("file" if pin.sha256 else _describe(node, cid, None).type), row)
+
+
+def as_encrypted(name: str, row: FileRow) -> FileRow:
+    """Return the row of a pin that a client has encrypted. Even a directory is a file, so that nothing enters it."""
+    return _typed(name, "file", row._replace(encrypted=True, encryption="client"))
 
 
 def entry_row(node: NodeClient, name: str, cid: CID, leaf_size: int | None) -> FileRow:

@@ -207,7 +207,7 @@ def _all_entries(node: CallerNode, place: lookup.InPin) -> Iterator[tuple[DirEnt
     read: set[CID] = set()
     for pin in node.versions_page(pin_name(place.pin), MAX_VERSIONS)[0]:
         root = entry_row(node, pin_name(place.pin), pin.cid, None)
-        row = root.type == "folder" and lookup.entry_at(node, place._replace(pin=root))
+        row = root.type == "folder" and not pin.encrypted and lookup.entry_at(node, place._replace(pin=root))
         if row and row.cid and row.type == "folder" and row.cid not in read:
             read.add(row.cid)
             yield from ((it, str(pin.cid)) for it in entries_from(partial(block_loader.load, node), row.cid, b""))

@@ -16,6 +16,7 @@ from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files.file_entries import (
     BY_CID,
     FileRow,
+    as_encrypted,
     entry_row,
     is_folder,
     name_in,
@@ -78,7 +79,8 @@ def in_pin(node: CallerNode, path: str) -> InPin | None:
         root, _, inner = name.removeprefix(BY_CID).partition("/")
         cid = CID.parse(root)
         size = node.resolve(root).size if cid.is_leaf and not inner else None
-        return InPin(entry_row(node, f"{BY_CID}{cid}", cid, size)._replace(kind="pin"), inner)
+        row = entry_row(node, f"{BY_CID}{cid}", cid, size)._replace(kind="pin")
+        return InPin(as_encrypted(f"{BY_CID}{cid}", row) if node.is_encrypted_cid(root) else row, inner)
     found = None
     for end in (it for it in range(1, min(len(name), MAX_NAME_BYTES) + 1) if name[it : it + 1] in ("", "/")):
         entries = node.browse(Scan("", 1, begins=name[:end], is_recursive=True))[0]
@@ -110,6 +112,9 @@ def entry_at(node: CallerNode, place: InPin, root: CID | None = None) -> FileRow
         return place.pin
     root = root or place.pin.cid
     assert root is not None
+    is_encrypted = place.pin.encrypted if root == place.pin.cid else node.is_encrypted_cid(str(root))
+    if is_encrypted:
+        return None
     segments = place.inner.encode("utf-8", "surrogateescape").split(b"/")
 
     def load(cid: CID) -> bytes:

@@ -40,7 +40,7 @@ class Found(NamedTuple):
     path: tuple[str, ...]
     """The names below the shared folder, as they are stored."""
     type: str
-    """`file`, `directory`, or what a link does not open: `symlink` and `SSE-C`."""
+    """`file`, `directory`, or what a link does not open: `symlink` and `encrypted`."""
     mtime: int
     size: int = 0
     cid: CID | None = None
@@ -147,7 +147,7 @@ def _of_row(row: FileRow, folder: Opened) -> Found:
     if not path[-1] and not row.size:  # an S3 client's mark for a folder
         return Found(path[:-1], "directory", mtime)
     encrypted = row if isinstance(row, EncryptedRow) else None
-    return Found(path, "SSE-C" if row.encrypted else row.type, mtime, row.size or 0, row.cid, encrypted=encrypted)
+    return Found(path, "encrypted" if row.encrypted else row.type, mtime, row.size or 0, row.cid, encrypted=encrypted)
 
 
 def _children(node: CallerNode, cid: CID, parent: Found) -> Iterator[Found]:

@@ -51,7 +51,7 @@ class Total(NamedTuple):
     files: int
     size: int
     omitted: int
-    """The number of symbolic links and SSE-C objects."""
+    """The number of symbolic links, and of files whose key only a client has."""
     is_complete: bool
 
 

@@ -234,7 +234,7 @@ def test_tampering_exits_5_and_yields_only_verified_bytes(
     path = tmp_path / "f"
     path.write_bytes(random.randbytes(FIRST + 2 * OTHER + 77))
     link = store(cluster[0], path)
-    code, ciphertext, _ = cat(cluster[0], str(EncryptedLink.parse(link).cid))
+    code, ciphertext, _ = cat(cluster[0], f"ipfs://{EncryptedLink.parse(link).cid}")
     assert code == 0
     assert cat(cluster[1], forged(cluster[0], tmp_path, ciphertext, link))[:2] == (0, path.read_bytes())
     wrong = forged(cluster[0], tmp_path, change(ciphertext), link)

@@ -108,7 +108,7 @@ def test_the_options_are_those_of_store(client, top):
     assert [it.replicas for it in client.versions(top)] == [3, 3]
     with client.open(f"{top}/secret", "wb", encrypt=True) as file:
         file.write(data := random.randbytes(2 * MIB + 1))
-    assert content(client, file.stored.link) == data != content(client, file.stored.cid)
+    assert content(client, file.stored.link) == data != content(client, f"ipfs://{file.stored.cid}")
     for mode, options in [("w", {}), ("ab", {}), ("rb", {"keep": 1})]:
         with pytest.raises(errors.UsageError, match="mode"):
             client.open(top, mode, **options)

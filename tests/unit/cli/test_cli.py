@@ -293,6 +293,7 @@ def test_exit_code_matches_error_class(
     def fail(conn: FakeConnection, line: wire.Line) -> None:
         raise cls("it is so")
 
+    node.put(b"", "x")
     node.hooks["STAT"] = fail
     assert main([f"--node={node.address}", "--json", "stat", "x"]) == cls.exit_code
     human, machine = capfd.readouterr().err.splitlines()

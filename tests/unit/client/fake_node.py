@@ -273,7 +273,7 @@ class FakeNode:
         try:
             while True:
                 line = wire.parse_request(conn.line())
-                if line.verb.name not in ("NOTES", "PREVIOUS", "MISSING"):
+                if line.verb.name not in ("LOOKUP", "NOTES", "PREVIOUS", "MISSING"):
                     self.requests.append((line.verb.name, *map(str, line.args)))
                 handler = self.hooks.get(line.verb.name) or getattr(self, "_" + line.verb.name.lower())
                 try:
@@ -309,6 +309,10 @@ class FakeNode:
 
     def _block(self, conn: FakeConnection, line: wire.Line) -> None:
         conn.ok(block_of(self.resolve(str(line.args[0]))[1]))
+
+    def _lookup(self, conn: FakeConnection, line: wire.Line) -> None:
+        conn.body(line.length)
+        raise errors.NotFound("no pin lies above that")
 
     def _notes(self, conn: FakeConnection, line: wire.Line) -> None:
         conn.ok({"cid": self.resolve(line.args[0])[0], "path": [], "notes": ["complete"]})

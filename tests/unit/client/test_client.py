@@ -141,6 +141,7 @@ def test_timeout_covers_whole_operation(node: FakeNode) -> None:
         while True:
             conn.part(b"x")
 
+    node.put(b"", "anything")
     node.hooks["READ"] = drip
     with Client(node.address, timeout_s=0.1) as client, pytest.raises(errors.DeadlinePassed):
         for _ in client.read("anything"):
@@ -158,6 +159,7 @@ def test_timeout_in_mid_body(node: FakeNode) -> None:
         release.wait(WAIT_S)
         raise ClientClosed
 
+    node.put(b"", "anything")
     node.hooks["READ"] = stop_in_the_middle
     begin = time.monotonic()
     with Client(node.address, timeout_s=2.0) as client, pytest.raises(errors.DeadlinePassed):

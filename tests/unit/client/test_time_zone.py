@@ -12,8 +12,8 @@ REF = "db@2026-12-24"
     (errors.UsageError(NEEDS_ZONE), True), (errors.Corrupt("damaged"), False), (errors.Unsupported("codec"), False),
 ])
 def test_only_a_date_gets_a_zone(monkeypatch: pytest.MonkeyPatch, error: Exception, is_date: bool) -> None:
-    def exists(*_: object) -> bool:
+    def resolve(*_: object) -> None:
         raise error
 
-    monkeypatch.setattr(Client, "exists", exists)
+    monkeypatch.setattr(Client, "_root", resolve)
     assert (Client.__new__(Client).with_time_zone(REF) != REF) == is_date

@@ -10,6 +10,7 @@ import { bucketOf, downloadUrl, folderOf, nameOf, parentOf } from "./paths.js";
 import { count, dateTime, many, sentence, size } from "./text.js";
 
 const PAGE_ROWS = 20;
+const ENCRYPTIONS = { AES256: "SSE-S3", "aws:kms": "SSE-KMS", "SSE-C": "SSE-C", client: "By the client that stored it" };
 
 function Version({ row, isCurrent, close }) {
   const when = dateTime(row.modified, "medium");
@@ -92,7 +93,7 @@ function Details({ row: opened, close }) {
       ["Size", row.size != null && `${size(row.size)}${row.size > 1023 ? ` (${count(row.size)} bytes)` : ""}`],
       ["Type", row.content_type],
       ["Modified", row.modified != null && html`<${Time} at=${row.modified} />`],
-      ["Encryption", row.encryption && { AES256: "SSE-S3", "aws:kms": "SSE-KMS", "SSE-C": "SSE-C" }[row.encryption]],
+      ["Encryption", row.encryption && ENCRYPTIONS[row.encryption]],
       [row.encryption ? "CID of the ciphertext" : "CID", row.cid && html`<code>${row.cid}</code>`],
     ]} />
     ${row.kind === "object" && !row.removed && isLoggedIn() && html`<${Metadata} row=${row} />`}

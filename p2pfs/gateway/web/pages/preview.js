@@ -51,7 +51,7 @@ function Text({ row }) {
 
 function Content({ row }) {
   const [hasFailed, setFailed] = useState(false);
-  if (row.encrypted) return html`<${NoPreview} row=${row} why="It is encrypted with a key that only its S3 client has." />`;
+  if (row.encrypted) return html`<${NoPreview} row=${row} why="It is encrypted with a key that only its client has." />`;
   if (row.type !== "file") return html`<${NoPreview} row=${row} why="This is a ${row.type}." />`;
   if (hasFailed) return html`<${NoPreview} row=${row} why="The browser could not load or decode this file." />`;
   const source = { src: freshUrl(row), onError: () => setFailed(true) };
