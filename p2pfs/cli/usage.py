@@ -273,9 +273,9 @@ Options of all verbs:
   -q --quiet         print only results and errors, without progress or remarks
   --timeout=TIME     deadline for the whole command, such as 30s or 10m; by default a command runs
                      while it makes progress, and fails after 60 s without a response
-  --key-file=FILE    key for links with #f=: 32 secret bytes (or 64 hex digits) in a file that only
+  --key-file=FILE    key of encrypted content: 32 secret bytes (or 64 hex digits) in a file that only
                      you can read; create one with (umask 077; openssl rand -hex 32 > FILE)
-  --passphrase-file=FILE  file with the passphrase, for storing and for links with #p=; defaults to
+  --passphrase-file=FILE  file with the passphrase, for storing and for reading; defaults to
                      $P2PFS_PASSPHRASE, then to a prompt on the terminal
   -h --help          list the verbs, or show after a verb the help for that verb
   --version          print the version
