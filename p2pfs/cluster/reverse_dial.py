@@ -125,12 +125,14 @@ class ReverseDialer(Worker):
         self._serve = serve
         self._serving: collections.Counter[str] = collections.Counter()
         self._offering: set[str] = set()
-        self._not_before: dict[str, float] = {}
+        self._not_before: dict[str, tuple[int, float]] = {}
+        """The incarnation in which a member could not be dialed, and until when not to try. A restart ends the wait."""
         self._add_loop("poll", self._poll, wakes_on=[targets_changed])
 
     def _poll(self) -> green.Pause:
         for member in (targets := self._targets()):
-            is_due = time.monotonic() >= self._not_before.get(member.id, 0.0)
+            incarnation, not_before = self._not_before.get(member.id, (0, 0.0))
+            is_due = time.monotonic() >= not_before or member.incarnation != incarnation
             if member.id not in self._offering and self._serving[member.id] < MAX_REVERSE and is_due:
                 self._offering.add(member.id)
                 self._group.spawn(f"dial-{member.name}", self._offer_to, member)
@@ -149,7 +151,7 @@ class ReverseDialer(Worker):
                 raise
         except errors.P2pfsError as error:
             log.debug("cannot open a reverse connection to %s: %s", member.name, error)
-            self._not_before[member.id] = time.monotonic() + RETRY_S
+            self._not_before[member.id] = member.incarnation, time.monotonic() + RETRY_S
             return
         finally:
             self._offering.discard(member.id)
