@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from devtools.harness.cluster import wait_until
 from p2pfs.client import user_cache
 from p2pfs.formats.ipld.import_profile import profile
 from p2pfs.local.compute_cid import identify
@@ -89,16 +90,18 @@ def times(path):
 
 def write_twins(paths, rng):
     """Give files different content of one length, within one tick of the clock."""
-    for _ in range(1000):
+    def write():
         for path in paths:
             path.touch()
         # A file whose times were just read gets a finer time at its next write, so each is written twice.
         for path in 2 * paths:
             with path.open("r+b") as file:
-                file.write(rng.randbytes(TOKEN_BYTES))
-        if len(set(map(times, paths))) == 1:
-            return
-    pytest.fail("the files never got the same times")
+                file.write(tokens[path])
+        return len(set(map(times, paths))) == 1
+
+    tokens = {path: rng.randbytes(TOKEN_BYTES) for path in paths}
+    # Such a finer time in any process moves the clock of all files on, so this needs a quiet moment.
+    wait_until(lambda: any(write() for _ in range(20)), 120, "the files have the same times")
 
 
 def mapped(path):
