@@ -40,11 +40,11 @@ MAX_TEXT_BYTES = 4096
 VOLATILE_HEADERS = frozenset({"connection", "content-length", "date", "server", "x-amz-id-2", "x-amz-request-id"})
 """Headers that differ between responses."""
 VOLATILE_FIELDS = frozenset({
-    "Message", "RequestId", "address", "addresses", "advice", "audit", "buffers_in_use", "created", "expires",
-    "free", "free_bytes", "health", "id", "incarnation", "instance", "is_current", "is_done_once", "last_seen",
-    "live_blocks", "live_bytes", "memory_bytes", "message", "next", "oldest_scrub_s", "reasons", "release", "rows",
-    "rtt_ms", "scrub", "seconds", "time_ms", "token", "until", "uptime_s", "used", "used_bytes", "verdict", "version",
-    "zone",
+    "Message", "RequestId", "address", "addresses", "advice", "applied", "audit", "buffers_in_use", "created",
+    "expires", "free", "free_bytes", "health", "held_up", "id", "incarnation", "instance", "is_current", "is_done_once",
+    "last_seen", "live_blocks", "live_bytes", "memory_bytes", "message", "next", "oldest_scrub_s", "reasons", "release",
+    "rows", "rtt_ms", "scrub", "seconds", "time_ms", "token", "until", "uptime_s", "used", "used_bytes", "verdict",
+    "version", "workers", "zone",
 })
 """Fields that depend on the time, the version or the machine. Only their type is compared."""
 RETIRED_FIELDS = frozenset({"batches_any_size"})
