@@ -165,6 +165,12 @@ class Refused(P2pfsError):
     exit_code = 9
 
 
+class Changed(Refused):
+    """A conditional write has found another version than the one that it was made for. Nothing was stored."""
+
+    token = "CHANGED"
+
+
 class Forbidden(Refused):
     """The caller lacks a permission, which the message names."""
 

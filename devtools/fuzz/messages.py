@@ -239,7 +239,7 @@ class _NoPins:
     def find_name(self, name: str) -> None:
         assert isinstance(name, str)
 
-    def removed_since(self, ms: int, after: None, limit: int, name: str) -> list[Pin]:
+    def named_in_trash(self, name: str, since_ms: int, after: None, limit: int) -> list[Pin]:
         assert isinstance(name, str)
         return []
 

@@ -204,7 +204,7 @@ class Drives:
         _stat(path)
         drive = self.find(os.readlink(f"/proc/self/fd/{path}") if isinstance(path, int) else os.fspath(path))
         size, free = (it // PAGE_BYTES for it in ((drive.size_bytes, drive.free_bytes) if drive else (1 << 40,) * 2))
-        return os.statvfs_result((PAGE_BYTES, PAGE_BYTES, size, free, free, 0, 0, 0, 0, 255))
+        return os.statvfs_result((PAGE_BYTES, PAGE_BYTES, size, free, free, 0, 0, 0, 0, 255), {"f_fsid": 1})
 
     def listdir(self, path: Any = ".") -> list[str]:
         """`os.listdir`, in an order that is the same on every file system."""

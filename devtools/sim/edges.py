@@ -19,7 +19,6 @@ import ssl
 import sys
 import threading
 import time
-import weakref
 from collections.abc import Callable, Iterator
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
@@ -53,7 +52,6 @@ from p2pfs.gateway.common.ttl_cache import TtlCache
 from p2pfs.gateway.http import streaming
 from p2pfs.gateway.http import threads_and_buffers as gateway_threads
 from p2pfs.net import bulk_tls, certificates, listen, socket_sink, timeouts, tls
-from p2pfs.pins import edit_pins
 
 EPOCH_S = 1_704_067_200
 """The start of 2024, which is the wall clock at the monotonic time 0."""
@@ -67,7 +65,6 @@ MODULE_STATE: list[tuple[dict[str, Any], str, Callable[[], object]]] = [
     (vars(green), "_workers", set),
     (vars(datadir), "_upgrade_lock", threads.Lock),
     (vars(foreign_disks), "_running", green.Semaphore),
-    (vars(edit_pins), "_locks", weakref.WeakValueDictionary),
     (vars(diagnostics), "_disk_probes", lambda: green.Group("facts-disk")),
     (vars(backend), "_TURNS", lambda: Turns(time.monotonic, green.sleep, green.Event, random.random)),
     (vars(sibling_processes.SIBLINGS), "_stamp", lambda: bytearray(sibling_processes.STAMP_BYTES)),

@@ -26,13 +26,15 @@ from devtools.sim.network import NETWORK
 from devtools.sim.runner import fail
 from devtools.sim.themes import choose, some_of
 from p2pfs import errors
-from p2pfs.catalog.pins import Key
+from p2pfs.catalog.pins import Pin
 from p2pfs.cluster import hlc
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 
 log = logging.getLogger("sim")
 
+Key = tuple[CID, str]
+"""It stands for all versions of the name that have this content."""
 FILES = 8
 """Faults cost far more CPU than requests, so several files go through the same ones, each with its own requests."""
 CONTENTS = {CID(RAW, multihash(SHA2_256, it)): it for it in (b"%200d" % number for number in range(2 * FILES))}
@@ -59,6 +61,8 @@ class Request:
     """No stamp was later than this at its end."""
     acknowledged: set[Key] = field(default_factory=set)
     has_heard_all: bool = False
+    fully_known: set[Key] = field(default_factory=set)
+    """The keys of which its node had every record at its start. A removal takes only the versions that it has seen."""
     quorum: int = 1
     losses: set[Machine] = field(default_factory=set)
     """The machines that have lost their records since."""
@@ -222,11 +226,20 @@ class History:
     def _remove(self, machine: Machine, keys: list[Key]) -> None:
         ref = self._any_ref(keys)
         request = Request("remove", {it for it in keys if ref in map(str, it)}, true_time_s())
+        request.fully_known = {key for key in request.touched if self._knows_all_of(machine, key)}
         self._request(machine, request, lambda: [(it.cid, it.name) for it in machine.ask("remove", ref)])
         request.touched = request.acknowledged or request.touched
 
+    def _knows_all_of(self, machine: Machine, key: Key) -> bool:
+        def records(holder: Machine) -> set[Pin]:
+            catalog = holder.engine.catalog.catalog
+            return {pin for pin in catalog.find_cid(key[0]) if pin.name == key[1]}
+
+        are_all_running = len(self._cluster.running) == len(self._cluster.machines)
+        return are_all_running and all(records(other) <= records(machine) for other in self._cluster)
+
     def _restore(self, machine: Machine, keys: list[Key]) -> None:
-        """It also writes the later versions of a name again."""
+        """It brings back all that was removed together."""
         self._request(machine, Request("restore", set(keys), true_time_s()), lambda: [
             (it.cid, it.name) for it in machine.ask("restore", self._any_ref(keys)) if it.was_removed
         ])
@@ -350,5 +363,6 @@ class History:
     def _must_be_gone(self, key: Key, requests: list[Request], now_s: float) -> bool:
         rivals = [it for it in requests if it.kind != "remove" and it.end_s + self._most_skew_s + it.lifetime_s > now_s]
         return not rivals or (not self._may_resurrect and any(
-            key in it.acknowledged and all(map(it.outranks, rivals)) for it in requests if it.kind == "remove"
+            key in it.acknowledged & it.fully_known and all(rival.end_s < it.begin_s for rival in rivals)
+            for it in requests if it.kind == "remove"
         ))

@@ -21,9 +21,7 @@ from devtools.sim.promises import Promise
 from devtools.sim.runner import fail
 from devtools.sim.themes import Layout, choose
 from p2pfs import errors
-from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.handlers import multipart
-from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
 
 log = logging.getLogger("sim")
 
@@ -203,9 +201,7 @@ class Workload:
         if name := self._pick(self.items, is_object=False):
             versions, to = self.items.pop(name), f"pin-{next(self._numbers)}"
             log.info("renames %s to %s at %s", name, to, machine)
-            with machine.client(), NodeClient(str(machine.control)) as client:
-                # After a failure, one of the names keeps the promises.
-                client.transport.call(REPIN, RepinRequest(name, "admin", to=to))
+            machine.ask("rename", name, to)  # after a failure, one of the names keeps the promises
             for item in versions:
                 item.promise.name = to
             self.items[to] = versions

@@ -76,7 +76,7 @@ class Explainer:
     def explain(self, session: Session, request: ByRef) -> Explanation:
         """List each block with the nodes that should hold it and those that do."""
         resolved = self.resolver.find_to_read(request.ref)
-        root_pins = self.catalog.run(self.catalog.catalog.find_cid, resolved.cid)
+        root_pins = self.catalog.run(self.catalog.catalog.some_pins_of, resolved.cid)
         summary = ExplainReport(self, resolved.cid, self.resolver.protection_of(resolved, root_pins))
         send_rows(session, summary.rows())
         return summary.result()

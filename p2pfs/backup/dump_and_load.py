@@ -13,6 +13,7 @@ from p2pfs.backup import verbs
 from p2pfs.buckets.master_keys.master_keys import MasterKeys
 from p2pfs.catalog import pin_versions
 from p2pfs.catalog.anti_entropy import AntiEntropy
+from p2pfs.catalog.freshness import Freshness
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.cluster_view import Cluster
@@ -41,6 +42,7 @@ class DumpHandlers:
     local: LocalStore
     cluster: Cluster
     anti_entropy: AntiEntropy
+    freshness: Freshness
     ledger: ReplicatedLedger
     master_keys: MasterKeys
     catalog: ReplicatedCatalog
@@ -74,7 +76,7 @@ class DumpHandlers:
     def _require_all_pins(self) -> None:
         catalog = self.catalog
         self.anti_entropy.catch_up()
-        if unheard := self.anti_entropy.missing_witnesses(self.config().cluster.write_quorum):
+        if unheard := self.freshness.missing_witnesses():
             raise errors.Unavailable(f"{self.cluster.names(unheard)} may have other pins, and cannot be asked")
         if catalog.run(catalog.catalog.lacks_records):
             raise errors.Unavailable("the catalog may have lost pins; see `p2pfs-cli status`")

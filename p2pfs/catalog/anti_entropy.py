@@ -84,10 +84,13 @@ class AntiEntropy(Worker):
         """The `Cluster.life` in which the last sync began that brought all records of each member."""
         self._failed: set[str] = set()
         """The members with which the last sync failed, or is overdue."""
+        self._failed_at: dict[str, float] = {}
+        self.keeps_removals_since: Callable[[], float] = lambda: math.inf
+        """Returns the time in Unix milliseconds from which on others need the tombstones."""
         self._scheduled: set[str] = set()
         self._sync_wanted = green.Signal()
         self._has_waited, self._life = False, cluster.life
-        self._catching_up: set[str] = set()
+        self._catching_up: dict[str, green.Greenlet] = {}
         self._catch_up_batcher: Batcher[None, None] = Batcher(self._group, "catch-up", self._catch_up, 2**31)
         self._add_loop("sync", self._sync_round, wakes_on=[self._sync_wanted])
         self._add_loop("watermarks", self._follow_clock, wakes_on=[replicated_catalog.clock.went_back])
@@ -95,6 +98,7 @@ class AntiEntropy(Worker):
     def start_over(self) -> None:
         """Forget what was compared, and sync with all members. Call this when the catalog was rebuilt."""
         self.watermarks.reset()
+        self._pulled_at.clear()
         self.snapshot = SnapshotLoader(self.replicated_catalog)
         for peer in self._cluster.live_peers():
             self.sync_soon(peer.member.id)
@@ -110,7 +114,7 @@ class AntiEntropy(Worker):
         return green.Idle()
 
     def sync_soon(self, id: str) -> None:
-        """Schedule an immediate sync with a member that has joined or come back."""
+        """Schedule an immediate sync with a member that has joined, has come back, or has missed a push."""
         self._scheduled.add(id)
         self._sync_wanted.notify()
 
@@ -159,38 +163,33 @@ class AntiEntropy(Worker):
         """
         return bool(self.replicated_catalog.run(self._catalog.get_meta, MET_PREFIX + id))
 
-    def missing_witnesses(self, write_quorum: int) -> set[str]:
-        """Return the members that are unheard of, if they are so many that they alone could have acknowledged a pin."""
-        cluster = self._cluster
-        heard = {it.member.id for it in cluster.live_peers()}.intersection(self._pulled_in) - self._failed
-        unheard = {it.id for it in cluster.members()} - heard - cluster.away - {cluster.id}
-        if (staying := {it.id for it in cluster.essential_members() if not it.drains}) and staying <= unheard:
-            return unheard  # a single one needs no other for its quorum
-        # A pin with two replicas is acknowledged by two members, even if the quorum is higher.
-        return unheard if len(unheard) >= cluster.cap_by_members(min(2, write_quorum)) else set()
+    def has_heard(self, id: str) -> bool:
+        """Return whether this node has had all records of a member since its start, and the last sync has worked."""
+        return id in self._pulled_in and id not in self._failed
 
-    def require_witnesses(self, write_quorum: int) -> None:
-        """Call this after `catch_up`, before saying that a pin does not exist. Raises Unavailable."""
-        if unheard := self.missing_witnesses(write_quorum):
-            raise errors.Unavailable(
-                f"the members that answer do not know it, but {self._cluster.names(unheard)} may, and cannot be asked"
-            )
+    def begin_sync(self, peer: PeerClient) -> green.Greenlet:
+        """Sync with a member for a request that is waiting. Returns the task, which may have been running before."""
+        id = peer.member.id
 
-    def _catch_up(self, requests: list[None]) -> list[None]:
-        """Sync once with each member, on behalf of all callers that arrived before the sync began."""
-        def sync(peer: PeerClient) -> None:
+        def sync() -> None:
             try:
                 self._try_sync(peer)
             finally:
-                self._catching_up.remove(peer.member.id)
+                del self._catching_up[id]
 
-        tasks = {
-            peer.member.id: self._group.spawn(f"catch-up-{peer.member.name}", sync, peer)
-            for peer in self._cluster.live_peers() if peer.member.id not in self._catching_up
-        }
-        self._catching_up.update(tasks)
-        green.wait(list(tasks.values()), CATCH_UP_S)
-        self._failed |= self._catching_up
+        if id not in self._catching_up:
+            self._catching_up[id] = self._group.spawn(f"catch-up-{peer.member.name}", sync)
+        return self._catching_up[id]
+
+    def has_failed_since(self, id: str, begin: float) -> bool:
+        """Return whether a sync with a member has failed at this time of the monotonic clock, or later."""
+        return self._failed_at.get(id, -math.inf) >= begin
+
+    def _catch_up(self, requests: list[None]) -> list[None]:
+        """Sync once with each member, on behalf of all callers that arrived before the sync began."""
+        idle = [peer for peer in self._cluster.live_peers() if peer.member.id not in self._catching_up]
+        green.wait([self.begin_sync(peer) for peer in idle], CATCH_UP_S)
+        self._failed.update(self._catching_up)
         return requests
 
     def sync_all(self, cutoff_ms: int = 0) -> dict[str, str]:
@@ -256,6 +255,7 @@ class AntiEntropy(Worker):
         except errors.P2pfsError as error:
             log.warning("cannot compare catalogs with %s: %s", peer.member.name, error)
             self._failed.add(peer.member.id)
+            self._failed_at[peer.member.id] = time.monotonic()
             return str(error) or type(error).__name__
         self._failed.discard(peer.member.id)
         return ""
@@ -430,12 +430,14 @@ class AntiEntropy(Worker):
         Nothing is purged while a member is missing or a sync fails, because that member may have missed the removal.
         For one that is only away, the tombstones since its last sync stay. Nothing is purged without a confirmed time.
         """
-        away, seen = self._cluster.away, self.watermarks.snapshot()
-        needed_ms = min([needed_ms, *(seen.get(id, 0) - AWAY_SLACK_MS for id in away)])
         now_ms = self.replicated_catalog.clock.confirmed_ms() or 0
-        until_ms = pins.horizon_ms(int(min(now_ms, needed_ms + 1000 * lifetime_s)), lifetime_s)
         oldest = self.replicated_catalog.run(self._catalog.oldest_removed)
-        if oldest is None or not pins.is_purgeable(oldest, until_ms) or self._cluster.missing_members():
+        if oldest is None or not pins.is_purgeable(oldest, pins.horizon_ms(now_ms, lifetime_s)):
+            return 0
+        away, seen = self._cluster.away, self.watermarks.snapshot()
+        needed_ms = min([needed_ms, self.keeps_removals_since(), *(seen.get(id, 0) - AWAY_SLACK_MS for id in away)])
+        until_ms = pins.horizon_ms(int(min(now_ms, needed_ms + 1000 * lifetime_s)), lifetime_s)
+        if not pins.is_purgeable(oldest, until_ms) or self._cluster.missing_members():
             return 0
         if failed := self.sync_all(MAX_CUTOFF_MS).keys() - away:
             log.info("keeping old tombstones: the catalog could not be compared with %s", self._cluster.names(failed))

@@ -18,11 +18,13 @@ from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.catalog.catalog_dump import CatalogJournal, current_state, read_snapshot
+from p2pfs.catalog.pin_columns import COLUMNS, PLACEHOLDERS, row_of
 from p2pfs.catalog.pins import PARTITIONS, Pin, is_purgeable, partition_of, record_digest, supersedes
 from p2pfs.catalog.protection import Protection
-from p2pfs.catalog.reader import COLUMNS, PinSearch, salvage
+from p2pfs.catalog.reader import salvage
 from p2pfs.catalog.reserved_space import release_unused, with_reserve
-from p2pfs.catalog.schema import mark_loaded, open_database, quarantine
+from p2pfs.catalog.schema import NEWEST_STAMP_KEY, mark_loaded, open_database, quarantine
+from p2pfs.catalog.search import PinSearch
 from p2pfs.catalog.verbs import Digests
 from p2pfs.cluster.hlc import ms_of, stamp_of
 from p2pfs.disks.datadir import disk_errors
@@ -36,8 +38,9 @@ LOAD_CACHE_KIB = 32 * 1024
 """SQLite's page cache during `load`. A page that does not fit is written to the WAL several times."""
 MAX_IDLE_WAL_BYTES = 16 * 1024 * 1024
 """The WAL shrinks to this size when it is reused after a `load`."""
-_INTO_PINS = f"INTO pins ({COLUMNS}, bucket, digest) VALUES (?,?,?,?,?,?,?,?,?,?,?,?,?,?,?)"
+_INTO_PINS = f"INTO pins ({COLUMNS}) VALUES ({PLACEHOLDERS})"
 _DROP_MAP = "INSERT INTO dropped_maps VALUES (?1, ?2) ON CONFLICT (cid) DO UPDATE SET at_ms = ?2 WHERE at_ms < ?2"
+_SET_META = "INSERT OR REPLACE INTO meta VALUES (?, ?)"
 MAX_RECORDS = 2_000_000
 """The default limit on the number of records."""
 PAGE = 1000
@@ -47,6 +50,7 @@ INCOMPLETE_KEY = "anew"
 SYNCED_PREFIX = "compared."
 """A metadata key prefix, followed by a member id: when the catalog was last in sync with that member's."""
 _PURGED_KEY = "purged_until"
+_HISTORY_KEY = "has_history"
 ACCEPT_LOSS = "catalog.accept-loss"
 """A file that the operator creates next to the catalog, so that the next start gives up on lost records."""
 MAX_CHECKED_AT_START = 50_000
@@ -80,6 +84,9 @@ class Catalog(PinSearch):
         """At this size, records with new keys are dropped. Existing ones can still change, so `rm` works."""
         self.dropped_records = 0
         """The number of records dropped because of `max_records` since startup."""
+        self.has_history = False
+        """Whether it has ever had a record that 0.10.0 refuses. Any thread may read it."""
+        self._newest_stamp = 0
         self._replaced: collections.deque[Pin] = collections.deque(maxlen=PAGE)
         self._journal: CatalogJournal | None = None
         self._evictor = DatabaseEvictor(path)
@@ -106,7 +113,8 @@ class Catalog(PinSearch):
         try:
             self._digests, self._counts = self._scan()
             # Read these now, because a node needs them before it is able to handle damage.
-            self.newest_stamp()
+            self._newest_stamp = int(self.get_meta(NEWEST_STAMP_KEY) or 0)
+            self.has_history = self.get_meta(_HISTORY_KEY) == "yes"
             self.get_meta_prefix("")
             if sum(self._counts) <= MAX_CHECKED_AT_START:
                 for _ in super().check():
@@ -244,7 +252,7 @@ class Catalog(PinSearch):
         """Like `_merge_one`, but without a lookup if the key is new."""
         if sum(counts) < self.max_records and not is_purgeable(pin, self._purged_ms):
             bucket, digest = partition_of(pin.key), record_digest(pin)
-            row = _row(pin, bucket, digest)
+            row = row_of(pin, bucket, digest)
             if self._db.execute(f"INSERT OR IGNORE {_INTO_PINS}", row).rowcount:
                 digests[bucket] ^= digest
                 counts[pin.removed] += 1
@@ -256,7 +264,14 @@ class Catalog(PinSearch):
             digests, counts = list(self._digests), list(self._counts)
             with self._transaction():
                 changed = [pin for pin in pins if merge_one(pin, digests, counts)]
-            self._digests, self._counts = digests, counts
+                newest_stamp = max((pin.stamp for pin in changed), default=0)
+                if newest_stamp > self._newest_stamp:
+                    self._db.execute(_SET_META, (NEWEST_STAMP_KEY, str(newest_stamp)))
+                has_history = self.has_history or any(pin.history for pin in changed)
+                if has_history and not self.has_history:
+                    self._db.execute(_SET_META, (_HISTORY_KEY, "yes"))
+            self._digests, self._counts, self.has_history = digests, counts, has_history
+            self._newest_stamp = max(self._newest_stamp, newest_stamp)
             return changed
 
         changed = with_reserve(self.path, commit) if any(pin.removed for pin in pins) else commit()
@@ -282,7 +297,7 @@ class Catalog(PinSearch):
                 self._replaced.append(old)
             self._keep_dropped_map(old, pin)
         counts[pin.removed] += 1
-        self._db.execute(f"INSERT OR REPLACE {_INTO_PINS}", _row(pin, bucket, digest))
+        self._db.execute(f"INSERT OR REPLACE {_INTO_PINS}", row_of(pin, bucket, digest))
         return True
 
     def _keep_dropped_map(self, old: Pin, new: Pin) -> None:
@@ -312,8 +327,8 @@ class Catalog(PinSearch):
         if changed:
             with self._transaction():
                 self._db.executemany(
-                    "UPDATE pins SET removed = ? WHERE cid = ? AND name = ?",
-                    [(pin.removed, pin.cid.encode(), pin.name) for pin in changed],
+                    "UPDATE pins SET removed = ? WHERE cid = ? AND name = ? AND serial = ?",
+                    [(pin.removed, pin.cid.encode(), pin.name, pin.serial) for pin in changed],
                 )
             for pin in changed:
                 self._counts[not pin.removed] -= 1
@@ -334,7 +349,7 @@ class Catalog(PinSearch):
                 digests[partition_of(pin.key)] ^= record_digest(pin)
                 purged += 1
             self._db.execute(f"DELETE FROM pins WHERE {where}", args)
-            self._db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (_PURGED_KEY, str(purged_ms)))
+            self._db.execute(_SET_META, (_PURGED_KEY, str(purged_ms)))
         self._digests, self._purged_ms = digests, purged_ms
         self._counts[True] -= purged
         if purged and self._journal is not None:
@@ -350,13 +365,17 @@ class Catalog(PinSearch):
         """Return the digests for anti-entropy, from memory."""
         return Digests(list(self._digests), self._purged_ms)
 
+    def newest_stamp(self) -> int:
+        """Return the largest stamp that any record has had, from memory. The node's clock resumes from it."""
+        return self._newest_stamp
+
     def counts(self) -> RecordCounts:
         """Return the record counts, from memory."""
         return RecordCounts(*self._counts)
 
     @property
     def is_full(self) -> bool:
-        """Whether records with a new root or name are dropped."""
+        """Whether the records of new versions are dropped."""
         return sum(self._counts) >= self.max_records
 
     # --- the journal --------------------------------------------------------------------------------
@@ -515,8 +534,3 @@ class Catalog(PinSearch):
 def _parse_ms(text: str) -> int:
     """Parse a millisecond value from the journal's header. Return 0 if it is invalid."""
     return int(text) if text.isdigit() and len(text) < 16 else 0
-
-
-def _row(pin: Pin, bucket: int, digest: int) -> tuple[object, ...]:
-    texts = (it and str(it) for it in (pin.coding, pin.notes))
-    return pin.cid.encode(), *pin[1:-2], *texts, bucket, digest.to_bytes(16, "big")

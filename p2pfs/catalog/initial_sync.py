@@ -120,6 +120,6 @@ def page_after(replicated_catalog: ReplicatedCatalog, last: Pin | None) -> Itera
         last, records_left, bytes_left = records[-1], records_left - len(records), bytes_left - len(part.body)
 
 
-def _order(pin: Pin) -> tuple[bytes, bytes]:
+def _order(pin: Pin) -> tuple[bytes, bytes, int]:
     """Return the key as SQLite compares it."""
-    return pin.cid.encode(), pin.name.encode()
+    return pin.cid.encode(), pin.name.encode(), pin.serial

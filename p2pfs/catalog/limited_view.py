@@ -8,8 +8,9 @@ from typing import Any, cast
 
 from p2pfs import errors
 from p2pfs.catalog.pins import Pin
-from p2pfs.catalog.reader import PinSearch
+from p2pfs.catalog.reader import descending
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
+from p2pfs.catalog.search import PinSearch
 from p2pfs.protocol.limits import EVERYTHING, Limit
 
 MAX_SORTED = 4000
@@ -49,6 +50,10 @@ class LimitedReader(PinSearch):
         within = " OR ".join(f"+name >= {_quoted(low)} AND +name < {_quoted(high)}" for low, high in self._ranges)
         table = f"WITH pins AS NOT MATERIALIZED (SELECT * FROM main.pins WHERE {within})"
         self._db = cast(sqlite3.Connection, _Prefixed(whole, table))
+        self._within = within
+
+    def _indexed_by(self, index: str) -> str:
+        return f"(SELECT * FROM main.pins INDEXED BY {index} WHERE {self._within})"
 
     def names_from(self, start: str, count: int, is_removed: bool = False) -> list[str]:
         """See `CatalogReader.names_from`. It skips the names between its ranges without reading them."""
@@ -70,14 +75,14 @@ class LimitedReader(PinSearch):
     def _next_live(self, after: Pin | None, count: int) -> tuple[str, tuple[Any, ...]]:
         where, args = super()._next_live(after, count)
         own = " UNION ALL ".join(
-            "SELECT cid, name, stamp, removed FROM main.pins INDEXED BY pins_by_name "
+            "SELECT cid, name, serial, position, removed FROM main.pins INDEXED BY pins_by_name "
             f"WHERE NOT removed AND name >= {_quoted(low)} AND name < {_quoted(high)}" for low, high in self._ranges
         )
         with self._errors():
             if self._db.execute(f"SELECT 1 FROM ({own}) LIMIT 1 OFFSET {MAX_SORTED}").fetchone():
                 return where, args
-        page = f"SELECT cid, name FROM ({own}) WHERE {where} ORDER BY stamp DESC, cid, name LIMIT ?"
-        return f"(cid, name) IN ({page})", (*args, count)
+        page = f"SELECT cid, name, serial FROM ({own}) WHERE {where} {descending('position')}"
+        return f"(cid, name, serial) IN ({page})", (*args, count)
 
     def set_meta(self, key: str, value: str) -> None:
         """See `CatalogReader.set_meta`."""

@@ -24,7 +24,7 @@ class PinNotes(NamedTuple):
     chunker: str = CHUNKERS[0]
     """The next version of its name gets the same, so that the two can share blocks."""
     sequence: int = 0
-    """Orders the versions of a name that have the same date. It is 0 for the first."""
+    """Orders versions from before 0.11 that have the same date. It is 0 for the first."""
 
     def __str__(self) -> str:
         state = "complete" if self.is_complete else "partial"

@@ -1,8 +1,9 @@
 """Pins, the records of the catalog, and the rules by which nodes merge them without coordination.
 
-The last writer wins: of two records with the same key, the `supersedes` one is kept. All nodes compute the same total
-order, so merging is commutative, associative and idempotent. Anti-entropy compares the digests of 256 partitions
-(`PARTITIONS`). A partition's digest is the XOR of its records' digests, so it can be updated incrementally.
+Each version of a name has a key of its own. Of two records with the same key, the `supersedes` one is kept. All nodes
+compute the same total order, so merging is commutative, associative and idempotent. Anti-entropy compares the digests
+of 256 partitions (`PARTITIONS`). A partition's digest is the XOR of its records' digests, so it can be updated
+incrementally.
 """
 
 import re
@@ -14,8 +15,10 @@ from typing import Any, NamedTuple
 import xxhash
 
 from p2pfs import errors
+from p2pfs.catalog.history import History, id_of
 from p2pfs.catalog.pin_notes import PinNotes
-from p2pfs.cluster.hlc import MAX_STAMP, ms_of
+from p2pfs.cluster.hlc import MAX_STAMP, ms_of, stamp_of
+from p2pfs.formats.crypt.notes import are_of_empty_content, are_sealed
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.ipld.import_profile import CHUNKERS
 from p2pfs.formats.redundancy import Coding
@@ -30,19 +33,21 @@ CLOCK_SLACK_MS = 60_000
 MAX_COUNT = 2**53 - 1
 """Limit for counts of bytes, blocks and seconds: the largest integer that every JSON parser reads exactly."""
 BATCH_NOTES_BYTES = 96 * 1024
-"""What a message has left for notes beside a full batch of records with the longest names."""
-_OPTIONAL = ("expires", "coding", "notes")
+"""What a message has left for notes and histories beside a full batch of records with the longest names."""
+MAX_DATE_SHIFT_S = 120
+"""0.10 dated a quick series of versions up to so far ahead."""
+_OPTIONAL = ("expires", "coding", "notes", "history")
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 _ORIGIN = re.compile(r"[0-9A-Za-z._-]{1,128}")
 
-Key = tuple[CID, str]
-"""A root CID and a name. A root may have several names, and a name may have referred to several roots."""
+Key = tuple[CID, str, int]
+"""A root CID, a name and `History.serial`. A root may have several names, and a name may return to an earlier root."""
 MAX_VERSIONS = 1000
 """Counting the versions of a name stops here."""
 
 
 class Pin(NamedTuple):
-    """A catalog record that keeps a root alive, or the tombstone of such a record."""
+    """A catalog record: one version of a name, which keeps a root alive, or the tombstone of such a record."""
 
     cid: CID
     name: str
@@ -55,9 +60,9 @@ class Pin(NamedTuple):
     blocks: int
     """Number of distinct blocks in the DAG."""
     created: int
-    """Unix time in whole seconds on the node that stored it."""
+    """When it was first stored, as Unix time in whole seconds."""
     stamp: int
-    """Hybrid logical clock (`cluster.hlc`)."""
+    """When this record was written, by a hybrid logical clock (`cluster.hlc`)."""
     origin: str
     """Id of the node that wrote this record."""
     removed: bool = False
@@ -72,16 +77,95 @@ class Pin(NamedTuple):
     """How the content is erasure-coded. It is optional in the same way; an older version then keeps `replicas`."""
     notes: PinNotes | None = None
     """What its store left out, and what was private. It is optional in the same way; None means that nobody knows."""
+    history: History | None = None
+    """None in a record from before 0.11. The properties below stand in for its fields."""
 
     @property
     def key(self) -> Key:
         """The record's unique key in a catalog."""
-        return self.cid, self.name
+        return self.cid, self.name, self.serial
+
+    @property
+    def serial(self) -> int:
+        """See `History.serial`."""
+        return self.history.serial if self.history else 0
+
+    @property
+    def position(self) -> int:
+        """See `History.position`. Before 0.11 that was the stamp, which a removal has replaced by its own."""
+        if self.history is not None:
+            return self.history.position
+        if not self.removed or self.expires is not None:
+            return self.stamp
+        return self._position_by_birth()
+
+    def _position_by_birth(self) -> int:
+        """Return a stamp within the second of the date. It grows with the sequence, which is the stamp of the store."""
+        created, sequence = self.birth
+        since_earliest = max(0, sequence - stamp_of(1000 * (created - MAX_DATE_SHIFT_S - 1)))
+        within_second = min(since_earliest // (MAX_DATE_SHIFT_S + 2), stamp_of(1000) - 1)
+        return min(stamp_of(1000 * created) + within_second, MAX_STAMP)
+
+    @property
+    def version_id(self) -> str:
+        """What users write after `NAME@` for this version."""
+        return id_of(self.position)
+
+    @property
+    def revision(self) -> int:
+        """See `History.revision`."""
+        return self.history.revision if self.history else self.stamp
+
+    @property
+    def confirmed(self) -> int:
+        """See `History.confirmed`. Without a history, the last store was no later than the stamp."""
+        if self.history is not None:
+            return self.history.confirmed
+        return max(self.created, ms_of(self.position) // 1000)
+
+    @property
+    def tags(self) -> tuple[str, ...]:
+        """See `History.tags`."""
+        return self.history.tags if self.history else ()
+
+    @property
+    def is_append(self) -> bool:
+        """See `History.is_append`."""
+        return self.history is not None and self.history.is_append
+
+    @property
+    def author(self) -> str:
+        """See `History.author`."""
+        return self.history.author if self.history else ""
+
+    def with_history(self, **changes: Any) -> Pin:
+        """Return the record with a history, so that a new stamp does not move it, and with these changes to that."""
+        history = self.history or History(self.serial, self.position, self.revision, self.confirmed)
+        return self._replace(history=history._replace(**changes))
+
+    def revised(self, stamp: int) -> Pin:
+        """Return the live record as one that somebody has asked for at this stamp."""
+        history = self.history and self.history._replace(revision=stamp)
+        return self._replace(stamp=stamp, history=history)
+
+    def tombstone(self, stamp: int, origin: str) -> Pin:
+        """Return the record that removes this revision of the version, and no later one."""
+        return self.with_history()._replace(removed=True, expires=None, stamp=stamp, origin=origin)
 
     @property
     def is_partial(self) -> bool:
         """Whether its store is known to have skipped files."""
         return self.notes is not None and not self.notes.is_complete
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether a client has encrypted it. Its notes then are too, so that this needs no field."""
+        return self.notes is not None and are_sealed(self.notes.data)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether its source had no bytes."""
+        return self.size == 0 or (self.notes is not None and are_of_empty_content(self.notes.data))
 
     @property
     def chunker(self) -> str | None:
@@ -90,12 +174,8 @@ class Pin(NamedTuple):
 
     @property
     def birth(self) -> tuple[int, int]:
-        """Its place among the versions of its name, which `rm` and `restore` leave alone."""
+        """How 0.10 found a version's place among the others again, after its removal."""
         return self.created, self.notes.sequence if self.notes else 0
-
-    def born(self, created: int, sequence: int) -> Pin:
-        """Return the record with another `birth`, as far as it has notes for that."""
-        return self._replace(created=created, notes=self.notes and self.notes._replace(sequence=sequence))
 
     @property
     def removed_ms(self) -> int:
@@ -107,8 +187,17 @@ class Pin(NamedTuple):
         return self if self.expires is None else self._replace(removed=self.expires <= now_ms)
 
     def to_wire(self) -> dict[str, object]:
-        """Encode as a JSON object."""
+        """Encode as a JSON object.
+
+        With a history, `created` is called `date`. So 0.10.0 refuses the record, where it would otherwise take all
+        versions with the same content for one, and the removal of one for that of all.
+        """
         row = self._asdict() | {"cid": str(self.cid), "coding": str(self.coding), "notes": str(self.notes)}
+        if self.history is None:
+            del row["history"]
+        else:
+            row["history"] = str(self.history)
+            row["date"] = row.pop("created")
         if self.notes is None:
             del row["notes"]
         if self.coding is None:
@@ -124,6 +213,8 @@ class Pin(NamedTuple):
         """Validate and decode a parsed JSON value, ignoring unknown fields. Raises ProtocolError."""
         if not isinstance(value, dict):
             raise errors.ProtocolError("a catalog record is not a JSON object")
+        if "history" in value:
+            value = value | {"created": value.get("date")}
         missing = [field for field in cls._fields if field not in value and field not in _OPTIONAL]
         if missing:
             raise errors.ProtocolError(f"a catalog record lacks {', '.join(missing)}")
@@ -132,6 +223,10 @@ class Pin(NamedTuple):
             pin = pin._replace(coding=Coding.parse(value["coding"]))
         if "notes" in value:
             pin = pin._replace(notes=PinNotes.parse(value["notes"]))
+        if "history" in value:
+            pin = pin._replace(history=History.parse(value["history"]))
+            if pin.revision > pin.stamp:
+                raise errors.ProtocolError("a catalog record's revision cannot be later than its stamp")
         expires = value.get("expires")
         if expires is None:
             return pin
@@ -146,9 +241,11 @@ class Pin(NamedTuple):
         expires = "" if self.expires is None else f'"expires":{self.expires},'
         coding = "" if self.coding is None else f'"coding":"{self.coding}",'
         notes = "" if self.notes is None else f'"notes":"{self.notes}",'
+        history = "" if self.history is None else f'"history":"{self.history}",'
+        date = "created" if self.history is None else "date"
         removed = "true" if self.removed and self.expires is None else "false"
         return (
-            f'{{"blocks":{self.blocks},"cid":"{self.cid}",{coding}"created":{self.created},{expires}'
+            f'{{"blocks":{self.blocks},"cid":"{self.cid}",{coding}"{date}":{self.created},{expires}{history}'
             f'"name":{_quote(self.name)},{notes}"origin":{_quote(self.origin)},"removed":{removed},'
             f'"replicas":{self.replicas},'
             f'"sha256":{"null" if self.sha256 is None else _quote(self.sha256)},"size":{self.size},'
@@ -157,25 +254,17 @@ class Pin(NamedTuple):
 
 
 def supersedes(a: Pin, b: Pin) -> bool:
-    """Return whether `a` supersedes `b`. Records are ordered by stamp, origin, optional fields, then encoding.
+    """Return whether `a` supersedes `b`. Records are ordered by revision, stamp, origin, optional fields, and encoding.
 
-    The optional fields count because older versions drop them when they forward a record.
+    The optional fields count because older versions dropped them when they forwarded a record.
     """
     ours, theirs = (
-        (it.stamp, it.origin, it.expires is not None, it.coding is not None, it.notes is not None) for it in (a, b)
+        (it.revision, it.stamp, it.origin, it.expires is not None, it.coding is not None, it.notes is not None)
+        for it in (a, b)
     )
     if ours != theirs:
         return ours > theirs
     return a != b and a.to_bytes() > b.to_bytes()
-
-
-def beyond_newest(versions: Iterable[Pin], count: int) -> Iterator[Pin]:
-    """Yield the versions, given newest first, that `count` newer ones replace. A partial one replaces no other kind."""
-    complete = 0
-    for newer, pin in enumerate(versions):
-        if (newer if pin.is_partial else complete) >= count:
-            yield pin
-        complete += not pin.is_partial
 
 
 def in_batches(records: Iterable[Pin], count: int) -> Iterator[list[Pin]]:
@@ -184,6 +273,7 @@ def in_batches(records: Iterable[Pin], count: int) -> Iterator[list[Pin]]:
     size = 0
     for pin in records:
         notes_bytes = len(pin.notes.data) + len(pin.notes.chunker) + len(str(pin.notes.sequence)) if pin.notes else 0
+        notes_bytes += len(f'"history":"{pin.history}",') if pin.history else 0
         if len(batch) == count or size + notes_bytes > BATCH_NOTES_BYTES:
             yield batch
             batch, size = [], 0
@@ -194,7 +284,7 @@ def in_batches(records: Iterable[Pin], count: int) -> Iterator[list[Pin]]:
 
 
 def partition_of(key: Key) -> int:
-    """Return the anti-entropy partition of a key, 0 to 255."""
+    """Return the anti-entropy partition of a key, 0 to 255. The versions with one name and CID share theirs."""
     return xxhash.xxh3_64_intdigest(key[0].encode() + key[1].encode("utf-8")) % PARTITIONS
 
 

@@ -7,48 +7,48 @@ Calls block, and only one native thread may use a reader at a time.
 # ruff: noqa: S608  SQL is built only from constants; every value is bound.
 import logging
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 from p2pfs import errors
-from p2pfs.catalog.pin_notes import PinNotes
-from p2pfs.catalog.pins import DIGEST_BYTES, MAX_VERSIONS, Key, Pin, partition_of, record_digest
+from p2pfs.catalog.history import NO_VERSION
+from p2pfs.catalog.pin_columns import FIELDS, intact_pin
+from p2pfs.catalog.pins import MAX_VERSIONS, Key, Pin, partition_of
 from p2pfs.catalog.schema import IS_HIDDEN, IS_HIDDEN_BY_EXPIRY, SQLITE_ERRORS, catalog_error
 from p2pfs.cluster.hlc import MAX_STAMP, ms_of, stamp_of
 from p2pfs.disks.sqlite_files import database_uri, transaction
 from p2pfs.formats.ipld.cid import CID
-from p2pfs.formats.redundancy import Coding
-from p2pfs.formats.version_refs import ENDING_BYTES
 
 log = logging.getLogger(__name__)
 
-_LIVE_AND_REMOVED = ("NOT removed", "removed")
-"""Conditions for live pins and tombstones. Each has its own index by stamp."""
+STATES = ("NOT removed", "removed")
+"""Conditions for live pins and tombstones. Each has its own indexes."""
 CHECK_BATCH = 250
 """Records per step of `check`."""
-COLUMNS = "cid, name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, coding, notes"
-_ROW = f"{COLUMNS}, digest, {IS_HIDDEN_BY_EXPIRY}"
+MAX_NAMES_OF_ROOT = 100
+"""Thousands of names may have the same content, such as an empty file. A request about one reads no more than these."""
+_ROW = f"{FIELDS}, digest, serial, position, {IS_HIDDEN_BY_EXPIRY}"
 """The columns that `_verified` expects, for a record aliased as `row`."""
-_NEWEST_FIRST = "ORDER BY stamp DESC, cid, name LIMIT ?"
+NEWEST_FIRST = "ORDER BY position DESC, cid, serial"
+"""The order of the versions of a name."""
+_KEY_ORDER = "cid, name, serial"
 _SAME_NAME = "FROM pins AS other WHERE other.name = row.name AND NOT other.removed"
 _VERSIONS = f"""CASE
     WHEN row.name NOT GLOB ? THEN 0
     WHEN row.name = '' OR ? THEN 1
-    WHEN row.cid = (SELECT cid {_SAME_NAME} ORDER BY stamp DESC LIMIT 1) THEN (SELECT count(*) {_SAME_NAME})
+    WHEN (row.cid, row.serial) = (SELECT cid, serial {_SAME_NAME} {NEWEST_FIRST} LIMIT 1)
+        THEN (SELECT count(*) {_SAME_NAME})
     ELSE 0 END"""
 """SQL for the number of versions of a name if `row` is its newest pin, or 0 if `row` is not to be listed."""
-_SEQUENCE = "ifnull(CAST(substr(notes, nullif(instr(notes, '@'), 0) + 1) AS INTEGER), 0)"
-_LAST_BORN_FIRST = f"ORDER BY created DESC, {_SEQUENCE} DESC, stamp DESC"
+_IN_TRASH = "removed AND (stamp >= ? OR expires >= ?)"
 _RETAINED = "FROM pins WHERE name = :name AND removed AND (stamp >= :since OR expires >= :ms)"
 _REMOVED_VERSIONS = f"""SELECT CASE
     WHEN :name != :pattern AND :name NOT GLOB :pattern THEN 0
     WHEN :name = '' THEN 1
     WHEN EXISTS (SELECT 1 FROM pins WHERE name = :name AND NOT removed) THEN 0
-    WHEN EXISTS (
-        SELECT 1 {_RETAINED} AND created >= :created AND (created, {_SEQUENCE}, stamp) > (:created, :sequence, :stamp)
-    ) THEN 0
+    WHEN (:cid, :serial) != (SELECT cid, serial {_RETAINED} {NEWEST_FIRST} LIMIT 1) THEN 0
     ELSE (SELECT count(*) {_RETAINED}) END"""
 """Like _VERSIONS, for a name without live pins and the tombstone of its last stored version."""
 
@@ -66,32 +66,57 @@ class CatalogReader:
 
     def oldest_removed(self) -> Pin | None:
         """Return the oldest tombstone, preferring explicit removals to expired pins."""
-        written = self._select("removed AND expires IS NULL ORDER BY stamp LIMIT 1")
-        return next(iter(written or self._select("removed AND expires IS NOT NULL ORDER BY expires LIMIT 1")), None)
+        written = self._first("removed AND expires IS NULL ORDER BY stamp")
+        return written or self._first("removed AND expires IS NOT NULL ORDER BY expires")
 
     def pins(self, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
-        """Return a page of live pins, newest first (by stamp, then CID and name). `after` ends the previous page.
+        """Return a page of live pins, newest first (by position, then by key). `after` ends the previous page.
 
-        Pins that change during paging move to the front, so none appears twice and no unchanged pin is skipped.
+        No pin appears twice, and none is skipped that was live throughout.
         """
         where, args = self._next_live(after, limit)
-        return self._select(f"{where} {_NEWEST_FIRST}", *args, limit)
+        return self._select(f"{where} {descending('position')}", *args, limit)
 
     def _next_live(self, after: Pin | None, count: int) -> tuple[str, tuple[Any, ...]]:
         """Return a WHERE clause, with its arguments, that has at least the next `count` live pins."""
-        return _after("NOT removed", (), after)
+        return _after("NOT removed", (), "position", after)
 
     def named(self, name: str, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
         """Return a page of the live pins with a name, newest first. `after` is as for `pins`."""
-        return self._page("name = ? AND NOT removed", (name,), after, limit) if _is_text(name) else []
+        return self._page("name = ? AND NOT removed", (name,), "position", after, limit) if is_text(name) else []
+
+    def named_in_trash(self, name: str, since_ms: int, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
+        """Like `named`, for the versions that were removed at `since_ms` or later."""
+        where, args = f"name = ? AND {_IN_TRASH}", (name, stamp_of(since_ms), since_ms)
+        return self._page(where, args, "position", after, limit) if is_text(name) else []
 
     def named_between(self, first: str, last: str) -> list[Pin]:
         """Return the live pins of the names in a range, by name and then newest first."""
-        return self._select("name BETWEEN ? AND ? AND NOT removed ORDER BY name, stamp DESC", first, last)
+        order = "ORDER BY name, position DESC, cid, serial"
+        return self._select(f"name BETWEEN ? AND ? AND NOT removed {order}", first, last)
 
-    def stamped(self, name: str, stamp: int) -> list[Pin]:
-        """Return the live pins with this name and stamp."""
-        return self._select("name = ? AND stamp = ? AND NOT removed", name, stamp)
+    def at_position(self, name: str, position: int, is_removed: bool = False) -> Pin | None:
+        """Return the live version of a name that has this position, or the removed one."""
+        if not is_text(name):
+            return None
+        return self._first(f"name = ? AND position = ? AND {STATES[is_removed]} {NEWEST_FIRST}", name, position)
+
+    def last_position(self, name: str) -> int:
+        """Return the largest position of a name's versions, including the removed ones."""
+        last = (self._first(f"name = ? AND {state} {NEWEST_FIRST}", name) for state in STATES)
+        return max((pin.position for pin in last if pin), default=NO_VERSION)
+
+    def successor(self, pin: Pin) -> Pin | None:
+        """Return the next version of a pin's name, even if that was removed."""
+        where = "name = ? AND position > ? AND {} ORDER BY position"
+        following = (self._first(where.format(state), pin.name, pin.position) for state in STATES)
+        return min(filter(None, following), key=lambda later: later.position, default=None)
+
+    def removed_after(self, pin: Pin) -> list[Pin]:
+        """Return the later versions of a pin's name that were removed or have expired, newest first."""
+        later = self._select(f"name = ? AND position > ? AND removed {NEWEST_FIRST}", pin.name, pin.position)
+        # Without a history, the position of a tombstone is exact only to the second.
+        return [other for other in later if other.history is not None or other.birth >= pin.birth]
 
     def pending(self, number: int) -> list[Pin]:
         """Return the live pins of an anti-entropy partition that wait for a conversion."""
@@ -108,17 +133,17 @@ class CatalogReader:
         """
         pattern = pattern.replace("[!", "[^")  # convert the shell's negation to SQLite's
         where, args = self._next_live(after, count)
-        query = f"SELECT {_ROW}, {_VERSIONS} FROM (SELECT * FROM pins WHERE {where} {_NEWEST_FIRST}) AS row"
+        query = f"SELECT {_ROW}, {_VERSIONS} FROM (SELECT * FROM pins WHERE {where} {descending('position')}) AS row"
         with self._errors():
             rows = (
-                self._db.execute(query, (pattern, all_versions, *args, count)).fetchall() if _is_text(pattern) else []
+                self._db.execute(query, (pattern, all_versions, *args, count)).fetchall() if is_text(pattern) else []
             )
             matches = [(self._verified(row), row[-1]) for row in rows if row[-1]]
             return matches, self._verified(rows[-1]) if len(rows) == count else None
 
     def names_with_prefix(self, prefix: str, limit: int) -> list[str]:
         """Return the first `limit` live pin names with this prefix, plus the last, which gives their common prefix."""
-        if not _is_text(prefix):
+        if not is_text(prefix):
             return []
         matching = "FROM pins WHERE NOT removed AND name >= ? AND name < ? ORDER BY name"
         bounds = prefix or "\0", f"{prefix}\U0010ffff"  # of two lower bounds, SQLite would seek to only one
@@ -132,7 +157,7 @@ class CatalogReader:
 
     def names_from(self, start: str, count: int, is_removed: bool = False) -> list[str]:
         """Return the names of the first `count` named pins or tombstones from `start` on. Only an index is read."""
-        query = f"SELECT name FROM pins WHERE {_LIVE_AND_REMOVED[is_removed]} AND name >= ? ORDER BY name LIMIT ?"
+        query = f"SELECT name FROM pins WHERE {STATES[is_removed]} AND name >= ? ORDER BY name LIMIT ?"
         with self._errors():
             names = [name for name, in self._db.execute(query, (start or "\0", count))]
         if not all(isinstance(name, str) for name in names):
@@ -147,32 +172,25 @@ class CatalogReader:
         pin, where = self.find_name(name), "name = ? AND NOT removed"
         args: tuple[Any, ...] = (name,)
         if removed_since_ms is not None:
-            where = "name = ? AND removed AND (stamp >= ? OR expires >= ?)"
-            args = (name, stamp_of(removed_since_ms), removed_since_ms)
-            last = [] if pin else self._select(f"{where} {_LAST_BORN_FIRST} LIMIT 1", *args)
-            pin = next(iter(last), None)
+            where, args = f"name = ? AND {_IN_TRASH}", (name, stamp_of(removed_since_ms), removed_since_ms)
+            pin = None if pin else self._first(f"{where} {NEWEST_FIRST}", *args)
         if pin is None:
             return None
         with self._errors():
             query = f"SELECT count(*) FROM (SELECT 1 FROM pins WHERE {where} LIMIT {MAX_VERSIONS})"
             return pin, self._db.execute(query, args).fetchone()[0]
 
-    def removed_since(
-        self, ms: int, after: Pin | None = None, limit: int = 1000, name: str | None = None
-    ) -> list[Pin]:
-        """Return a page of the pins removed at `ms` or later, newest first, optionally only those with `name`.
+    def removed_since(self, ms: int, after: Pin | None = None, limit: int = 1000) -> list[Pin]:
+        """Return a page of the pins removed at `ms` or later, the last removed first. `after` ends the previous page.
 
-        `after` is as for `pins`. Pins that were stored before `ms` and have expired since come last, on separate pages.
+        Pins that were stored before `ms` and have expired since come last, on separate pages.
         """
-        if name is not None and not _is_text(name):
-            return []
-        condition, args = ("removed", ()) if name is None else ("removed AND name = ?", (name,))
         since = stamp_of(ms)
         if after is None or after.stamp >= since:
-            if page := self._page(f"{condition} AND stamp >= ?", (*args, since), after, limit):
+            if page := self._page("removed AND stamp >= ?", (since,), "stamp", after, limit):
                 return page
             after = None
-        return self._page(f"{condition} AND stamp < ? AND expires >= ?", (*args, since, ms), after, limit)
+        return self._page("removed AND stamp < ? AND expires >= ?", (since, ms), "stamp", after, limit)
 
     def dropped_maps(self, since_ms: int, after: str, limit: int) -> list[tuple[str, int]]:
         """Return a page of the stripe maps whose records have lost a merge at `since_ms` or later, by CID."""
@@ -191,76 +209,93 @@ class CatalogReader:
 
         The order is that of `removed_since`. A name also matches itself literally, whatever it means as a pattern.
         """
-        page = self.removed_since(ms, after, count) if _is_text(pattern) else []
+        page = self.removed_since(ms, after, count) if is_text(pattern) else []
         params = {"pattern": pattern.replace("[!", "[^"), "ms": ms, "since": stamp_of(ms)}
         with self._errors():
             matches = [
                 (pin, self._db.execute(
-                    _REMOVED_VERSIONS,
-                    {**params, "name": pin.name, "created": pin.created, "sequence": pin.birth[1], "stamp": pin.stamp},
+                    _REMOVED_VERSIONS, {**params, "name": pin.name, "cid": pin.cid.encode(), "serial": pin.serial}
                 ).fetchone()[0])
                 for pin in page
             ]
         return [(pin, versions) for pin, versions in matches if versions], page[-1] if page else None
 
-    def _page(self, where: str, args: tuple[Any, ...], after: Pin | None, limit: int) -> list[Pin]:
-        where, args = _after(where, args, after)
-        return self._select(f"{where} {_NEWEST_FIRST}", *args, limit)
+    def _page(self, where: str, args: tuple[Any, ...], column: str, after: Pin | None, limit: int) -> list[Pin]:
+        where, args = _after(where, args, column, after)
+        return self._select(f"{where} {descending(column)}", *args, limit)
 
     def record(self, key: Key) -> Pin | None:
         """Return the record for a key, which may be a tombstone."""
-        return next(iter(self._select("cid = ? AND name = ?", key[0].encode(), key[1])), None)
+        cid, name, serial = key
+        return self._first("cid = ? AND name = ? AND serial = ?", cid.encode(), name, serial)
 
     def find_name(self, name: str) -> Pin | None:
         """Return the newest live pin with this name."""
-        if not name or not _is_text(name):
+        if not name or not is_text(name):
             return None
-        return next(iter(self._select("name = ? AND NOT removed ORDER BY stamp DESC LIMIT 1", name)), None)
+        return self._first(f"name = ? AND NOT removed {NEWEST_FIRST}", name)
 
-    def last_born(self, name: str, until_s: int) -> Pin | None:
-        """Return the one with the latest date, up to `until_s`, of a name's newest version and its removed ones."""
-        if not name or not _is_text(name):
+    def find_content(self, cid: CID, name: str, is_removed: bool = False) -> Pin | None:
+        """Return the last live version of a name that has this root, or the last removed one."""
+        if not is_text(name):
             return None
-        removed = self._select("name = ? AND removed AND created <= ? ORDER BY created DESC LIMIT 1", name, until_s)
-        versions = (it for it in (self.find_name(name), *removed) if it and it.created <= until_s)
-        return max(versions, key=lambda it: it.created, default=None)
+        where = "cid = ? AND name = ? AND +removed = ?"  # the plus keeps SQLite at the primary key
+        return self._first(f"{where} ORDER BY serial DESC", cid.encode(), name, is_removed)
 
     def find_cid(self, cid: CID) -> list[Pin]:
-        """Return all live pins of a root, newest first."""
-        return self._select("cid = ? AND NOT removed ORDER BY stamp DESC, name", cid.encode())
+        """Return all live pins of a root, newest first. Unless each of them is needed, use `some_pins_of`."""
+        return self._select("cid = ? AND NOT removed ORDER BY position DESC, name", cid.encode())
+
+    def some_pins_of(self, cid: CID, limit: int = MAX_NAMES_OF_ROOT, is_removed: bool = False) -> list[Pin]:
+        """Return the last pin that a root has under each of up to `limit` names, newest first."""
+        where, order = f"cid = ? AND +removed = {int(is_removed)}", "ORDER BY name DESC, serial DESC"
+        found: list[Pin] = []
+        pin = self._first(f"{where} {order}", cid.encode())
+        while pin is not None:
+            found.append(pin)
+            pin = self._first(f"{where} AND name < ? {order}", cid.encode(), pin.name) if len(found) < limit else None
+        return sorted(found, key=lambda it: (-it.position, it.name))
+
+    def pins_with_maps(self, cid: CID) -> list[Pin]:
+        """Return one live pin of a root for each way in which that is erasure-coded."""
+        return self._select("cid = ? AND +removed = 0 AND coding IS NOT NULL GROUP BY coding", cid.encode())
+
+    def pins_with_notes(self, cid: CID, limit: int) -> list[Pin]:
+        """Return one live pin of a root for each of up to `limit` different notes, or for their absence."""
+        return self._select("cid = ? AND +removed = 0 GROUP BY notes LIMIT ?", cid.encode(), limit)
 
     def is_root(self, cid: CID, removed_since_ms: int | None = None) -> bool:
         """Return whether a live pin has this root, or with `removed_since_ms` one that was removed since then."""
         where, args = "NOT removed", tuple[int, ...]()
         if removed_since_ms is not None:
-            where, args = "removed AND (stamp >= ? OR expires >= ?)", (stamp_of(removed_since_ms), removed_since_ms)
+            where, args = _IN_TRASH, (stamp_of(removed_since_ms), removed_since_ms)
         return bool(self._select(f"cid = ? AND {where} LIMIT 1", cid.encode(), *args))
 
     def find_sha256(self, digest: str) -> Pin | None:
         """Return the newest live pin of a file whose content has this SHA-256 (lowercase hex)."""
-        where = "sha256 = ? AND sha256 IS NOT NULL AND NOT removed ORDER BY stamp DESC LIMIT 1"
-        return next(iter(self._select(where, digest)), None)
+        return self._first("sha256 = ? AND sha256 IS NOT NULL AND NOT removed ORDER BY position DESC", digest)
 
     def find_removed(self, *, cid: CID | None = None, name: str = "", sha256: str = "") -> list[Pin]:
-        """Return the tombstones for a root, a name or a file's SHA-256 (lowercase hex), newest first.
+        """Return the tombstones for a root, a name or a file's SHA-256 (lowercase hex), newest version first.
 
         A search by SHA-256 scans all tombstones, which is acceptable because restoring a pin is rare.
         """
-        order = "removed ORDER BY stamp DESC, cid, name"
+        order = f"removed ORDER BY position DESC, {_KEY_ORDER}"
         if cid is not None:
             return self._select(f"cid = ? AND {order}", cid.encode())
         if sha256:
             return self._select(f"sha256 = ? AND {order}", sha256)
-        return self._select(f"name = ? AND {order}", name) if name and _is_text(name) else []
+        return self._select(f"name = ? AND {order}", name) if name and is_text(name) else []
 
     def records_after(self, last: Pin | None, limit: int) -> list[Pin]:
-        """Return a page of all records, including tombstones, by binary CID and name. `last` ends the previous page."""
-        key = (b"", "") if last is None else (last.cid.encode(), last.name)
-        return self._select("(cid, name) > (?, ?) ORDER BY cid, name LIMIT ?", *key, limit)
+        """Return a page of all records, including tombstones, in the order of their keys. `last` ends the previous one.
+        """
+        key = (b"", "", 0) if last is None else (last.cid.encode(), last.name, last.serial)
+        return self._select(f"({_KEY_ORDER}) > (?, ?, ?) ORDER BY {_KEY_ORDER} LIMIT ?", *key, limit)
 
     def bucket(self, number: int) -> list[Pin]:
-        """Return all records of an anti-entropy partition, including tombstones, by CID and name."""
-        return self._select("bucket = ? ORDER BY cid, name", number)
+        """Return all records of an anti-entropy partition, including tombstones, in the order of their keys."""
+        return self._select(f"bucket = ? ORDER BY {_KEY_ORDER}", number)
 
     def bucket_digests(self, number: int) -> set[bytes]:
         """Return the digests of a partition's records."""
@@ -276,11 +311,6 @@ class CatalogReader:
         ours = self.bucket_digests(number)
         return self.find_digests(number, ours - theirs), theirs - ours
 
-    def newest_stamp(self) -> int:
-        """Return the largest stamp of any record, or 0 if there is none. The node's clock resumes from it."""
-        newest = (self._select(f"{condition} ORDER BY stamp DESC LIMIT 1") for condition in _LIVE_AND_REMOVED)
-        return max((pin.stamp for page in newest for pin in page), default=0)
-
     def check(self) -> Iterator[int]:
         """Verify all metadata, records and index entries in steps of about 10 ms, each yielding a positive number.
 
@@ -291,7 +321,8 @@ class CatalogReader:
         self._select_meta("TRUE")
         last: tuple[Any, ...] = ()
         while True:
-            page = f"SELECT * FROM pins WHERE {'(cid, name) > (?, ?)' if last else 'TRUE'} ORDER BY cid, name LIMIT ?"
+            where = f"({_KEY_ORDER}) > (?, ?, ?)" if last else "TRUE"
+            page = f"SELECT * FROM pins WHERE {where} ORDER BY {_KEY_ORDER} LIMIT ?"
             with self._errors():
                 query = f"SELECT {_ROW}, bucket, {IS_HIDDEN} FROM ({page}) AS row"
                 rows = self._db.execute(query, (*last, CHECK_BATCH)).fetchall()
@@ -299,9 +330,10 @@ class CatalogReader:
                 return self._check_count()
             for row in rows:
                 pin = self._verified(row)
-                if row[-1] or row[-2] != partition_of(pin.key) or row[:2] <= last:
+                key = (*row[:2], pin.serial)
+                if row[-1] or row[-2] != partition_of(pin.key) or key <= last:
                     raise self._damage(f"an index lacks the record {pin.name!r}")
-                last = row[:2]
+                last = key
             yield len(rows)
 
     def _check_count(self) -> None:
@@ -314,17 +346,27 @@ class CatalogReader:
         if in_table != in_index:
             raise self._damage(f"the table has {in_table} records and an index {in_index}")
 
-    def _select(self, where: str, *args: Any) -> list[Pin]:
-        return list(self._iterate(where, *args))
+    def _select(self, where: str, *args: Any, index: str = "") -> list[Pin]:
+        return list(self._iterate(where, *args, index=index))
 
-    def _iterate(self, where: str, *args: Any) -> Iterator[Pin]:
-        with self._errors():
-            yield from map(self._verified, self._db.execute(f"SELECT {_ROW} FROM pins AS row WHERE {where}", args))
+    def _first(self, where: str, *args: Any) -> Pin | None:
+        return next(iter(self._select(f"{where} LIMIT 1", *args)), None)
+
+    def _iterate(self, where: str, *args: Any, index: str = "") -> Iterator[Pin]:
+        table = self._indexed_by(index) if index else "pins"
+        query = f"SELECT {_ROW} FROM {table} AS row WHERE {where}"
+        with self._errors(), closing(self._db.execute(query, args)) as rows:
+            yield from map(self._verified, rows)
+
+    def _indexed_by(self, index: str) -> str:
+        """Return the pins as a table that SQLite searches by this index."""
+        return f"(SELECT * FROM main.pins INDEXED BY {index})"
 
     def _verified(self, row: tuple[Any, ...]) -> Pin:
         """Verify and return the record in a row that starts with _ROW. Raises Corrupt."""
-        pin = _intact(row)
-        if pin is None or row[14]:
+        pin = intact_pin(row)
+        serial, position, is_hidden = row[15:18]
+        if pin is None or (serial, position) != (pin.serial, pin.position) or is_hidden:
             raise self._damage(f"the record {ascii(row[1])[:80]} is corrupt")
         return pin
 
@@ -388,42 +430,33 @@ class CatalogReader:
         return errors.Corrupt(f"{self.path}: {reason}")
 
 
-def _intact(row: tuple[Any, ...]) -> Pin | None:
-    """Return the record in a row of COLUMNS and `digest`, or None if it does not match the digest."""
-    name, size, sha256, replicas, blocks, created, stamp, origin, removed, expires, coding, notes, digest = row[1:14]
-    try:
-        cid = CID.decode(row[0])
-        coding = None if coding is None else Coding.parse(coding)
-        notes = None if notes is None else PinNotes.parse(notes)
-        pin = Pin(
-            cid, name, size, sha256, replicas, blocks, created, stamp, origin, bool(removed), expires, coding, notes
-        )
-        return pin if removed in (0, 1) and record_digest(pin).to_bytes(DIGEST_BYTES, "big") == digest else None
-    except (errors.BadCid, errors.ProtocolError, TypeError, UnicodeEncodeError):  # damage can change a column's type
-        return None
-
-
 def salvage(path: Path) -> Iterator[Pin]:
     """Yield the intact records of a damaged database, scanning from both ends up to the damage. Read-only."""
     for order in ("cid, name", "cid DESC, name DESC"):
         try:
             with closing(sqlite3.connect(database_uri(path, "immutable=1"), uri=True)) as db:
                 db.text_factory = lambda text: text.decode(errors="replace")
-                absent = {"coding", "notes"} - {row[1] for row in db.execute("PRAGMA table_info(pins)")}
-                columns = ", ".join("NULL" if it in absent else it for it in COLUMNS.split(", "))
+                absent = {"coding", "notes", "history"} - {row[1] for row in db.execute("PRAGMA table_info(pins)")}
+                columns = ", ".join("NULL" if it in absent else it for it in FIELDS.split(", "))
                 rows = db.execute(f"SELECT {columns}, digest FROM pins ORDER BY {order}")
-                yield from filter(None, map(_intact, rows))
+                yield from filter(None, map(intact_pin, rows))
             return
         except SQLITE_ERRORS as error:
             log.info("%s can be read only in part: %s", path, error)
 
 
-def _after(where: str, args: tuple[Any, ...], last: Pin | None) -> tuple[str, tuple[Any, ...]]:
-    """Extend a WHERE clause to select the rows after `last` in _NEWEST_FIRST order."""
+def descending(column: str) -> str:
+    """Return the end of a query for a page, with the largest `stamp` or `position` first."""
+    return f"ORDER BY {column} DESC, {_KEY_ORDER} LIMIT ?"
+
+
+def _after(where: str, args: tuple[Any, ...], column: str, last: Pin | None) -> tuple[str, tuple[Any, ...]]:
+    """Extend a WHERE clause to select the rows after `last` in the order of `descending`."""
     if last is None:
         return where, args
-    after = (last.stamp, last.stamp, last.cid.encode(), last.name)
-    return f"{where} AND stamp <= ? AND (stamp < ? OR (cid, name) > (?, ?))", (*args, *after)
+    value = getattr(last, column)
+    after = (value, value, last.cid.encode(), last.name, last.serial)
+    return f"{where} AND {column} <= ? AND ({column} < ? OR ({_KEY_ORDER}) > (?, ?, ?))", (*args, *after)
 
 
 def _is_cid(text: str) -> bool:
@@ -433,85 +466,10 @@ def _is_cid(text: str) -> bool:
         return False
 
 
-def _is_text(name: str) -> bool:
+def is_text(name: str) -> bool:
     """Return whether the name can be encoded as UTF-8. SQLite accepts nothing else, so no pin has any other name."""
     try:
         name.encode("utf-8")
     except UnicodeEncodeError:
         return False
     return True
-
-
-# --- search by a part of a CID or by date --------------------------------------------------------------
-
-MAX_DATED_VERSIONS = 100_000
-"""No index has the dates, so all versions of a name are read."""
-_STATES = ("NOT removed", "removed")
-_DAY = "[0-9][0-9][0-9][0-9]-[0-9][0-9]-[0-9][0-9]"
-_SNAPSHOT_DATE = f"{_DAY}T[0-9][0-9][0-9][0-9][0-9][0-9]Z"
-_NO_OBJECT = "name NOT GLOB 's3://*'"
-"""Leaves out old pins with the names of objects, which a bucket's policy may hide."""
-
-
-class PinSearch(CatalogReader):
-    """Each of these queries reads a bounded number of records. `removed` selects tombstones instead of live pins."""
-
-    def cids_between(
-        self, low: bytes, high: bytes, endings: Sequence[bytes], removed: bool, count: int
-    ) -> tuple[list[bytes], bytes | None]:
-        """Scan `count` records from `low` up to `high` for binary CIDs, only those with the `endings` if any are given.
-
-        Returns them in order, and the `low` of the next call, or None at the end.
-        """
-        where = f"cid BETWEEN ? AND ? AND {_STATES[removed]} AND {_NO_OBJECT}"
-        if endings:
-            where = f"substr(cid, -{ENDING_BYTES}) IN ({', '.join('?' * len(endings))}) AND {where}"
-        table = "main.pins INDEXED BY sqlite_autoindex_pins_1"
-        with self._errors():
-            last = self._db.execute(
-                f"SELECT cid FROM {table} WHERE cid BETWEEN ? AND ? ORDER BY cid LIMIT 1 OFFSET ?", (low, high, count)
-            ).fetchone()
-            rows = self._db.execute(
-                f"SELECT DISTINCT cid FROM {table} WHERE {where} ORDER BY cid", (*endings, low, (last or (high,))[0])
-            )
-            return [cid for cid, in rows], last[0] + b"\0" if last else None
-
-    def first_with_cid(self, cid: bytes, removed: bool) -> Pin | None:
-        """Return one record of a binary CID from `cids_between`."""
-        return next(iter(self._select(f"cid = ? AND {_STATES[removed]} AND {_NO_OBJECT} LIMIT 1", cid)), None)
-
-    def is_known_name(self, name: str) -> bool:
-        """Return whether a live pin or a tombstone has this name."""
-        return self._has_record("name = ?", (name,))
-
-    def has_versions(self, name: str) -> bool:
-        """Return whether there is any record of the name, or of a snapshot of a bucket with this name."""
-        return self.is_known_name(name) or self._has_record(*_snapshots_of(name))
-
-    def has_dated_names(self, name: str) -> bool:
-        """Return whether any record other than a snapshot has a name that begins with `NAME@` and a date."""
-        where = f"name > ? AND name < ? AND substr(name, ?) GLOB '{_DAY}*' AND substr(name, ?) NOT GLOB ?"
-        return self._has_record(where, (f"{name}@0", f"{name}@:", len(name) + 2, len(name) + 2, _SNAPSHOT_DATE))
-
-    def _has_record(self, where: str, args: tuple[object, ...]) -> bool:
-        return any(self._select(f"{where} AND {state} LIMIT 1", *args) for state in _STATES)
-
-    def stored_until(self, name: str, last_s: int, removed: bool, limit: int) -> tuple[list[Pin], list[Pin]]:
-        """Return the last versions of a name, and the last snapshots of such a bucket, up to a time; newest first.
-
-        Raises Refused if there are more than MAX_DATED_VERSIONS.
-        """
-        def select(where: str, args: tuple[object, ...]) -> list[Pin]:
-            where += f" AND {_STATES[removed]}"
-            with self._errors():
-                query = f"SELECT 1 FROM pins WHERE {where} LIMIT 1 OFFSET ?"
-                if self._db.execute(query, (*args, MAX_DATED_VERSIONS)).fetchone():
-                    raise errors.Refused(f"{name!r} has over {MAX_DATED_VERSIONS} versions; name one by its CID")
-            return self._select(f"{where} AND created <= ? {_LAST_BORN_FIRST} LIMIT ?", *args, last_s, limit)
-
-        return select("name = ?", (name,)), select(*_snapshots_of(name))
-
-
-def _snapshots_of(bucket: str) -> tuple[str, tuple[object, ...]]:
-    where = f"name > ? AND name < ? AND substr(name, ?) GLOB '{_SNAPSHOT_DATE}'"
-    return where, (f"{bucket}@0", f"{bucket}@:", len(bucket) + 2)

@@ -14,6 +14,7 @@ from p2pfs import errors, green, metrics
 from p2pfs.base.rate_limit import pause_after
 from p2pfs.catalog import pins
 from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.former_records import in_former_form
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.protection import Protection
 from p2pfs.catalog.tail_writer import TailWriter
@@ -21,6 +22,7 @@ from p2pfs.catalog.verbs import PIN, PinBatch, PinResponse
 from p2pfs.cluster import hlc
 from p2pfs.cluster.cluster_clock import ClusterClock
 from p2pfs.cluster.cluster_view import Cluster
+from p2pfs.cluster.features import Feature, lacking
 from p2pfs.cluster.peer_client import PeerClient
 from p2pfs.disks.datadir import disk_error
 from p2pfs.formats.problems import Advice, Problem
@@ -41,6 +43,8 @@ ATTEMPTS = 3
 FULL_LOG_S = 60.0
 SLICE = 100
 """Remote records to parse or merge before yielding to other work. A slice takes a few milliseconds."""
+FIRST_PAGE, MAX_PAGE = 16, 1000
+"""Of `paged`. Most callers need only the first few records."""
 EXPIRE_S = 1.0
 """Maximum delay in removing an expired pin."""
 JOURNAL_S = 5.0
@@ -80,13 +84,23 @@ def _later(one_ms: int | None, other_ms: int | None) -> int | None:
 
 
 def _replacing(existing: Pin, pin: Pin, may_lower: bool) -> Pin:
-    pin = pin._replace(stamp=max(pin.stamp, existing.stamp + 1), sha256=pin.sha256 or existing.sha256)
-    if existing.removed or pin.removed:
+    stamp = max(pin.stamp, existing.stamp + 1)
+    pin = pin._replace(sha256=pin.sha256 or existing.sha256)
+    if pin.removed:
+        return pin._replace(stamp=stamp)  # its revision stays the one that the removal has seen
+    pin = pin.revised(stamp)
+    if existing.removed:
         return pin
     if pin.notes is not None and not existing.is_partial:  # the same content must not make a complete version partial
         pin = pin._replace(notes=pin.notes._replace(is_complete=True))
     pin = Protection.of(existing).stored_again(Protection.of(pin), may_lower).apply(pin)
     return pin if may_lower else pin._replace(expires=_later(pin.expires, existing.expires))
+
+
+def _is_outranked(pin: Pin, existing: Pin) -> bool:
+    """Return whether a tombstone wins against a live record although the removal has not seen that."""
+    has_seen = existing.history is not None and existing.revision == pin.revision
+    return existing.removed and not has_seen and pins.supersedes(existing, pin)
 
 
 class ReplicatedCatalog(Worker):
@@ -95,14 +109,14 @@ class ReplicatedCatalog(Worker):
     def __init__(
         self, catalog: Catalog, cluster: Cluster, journal: Path, clock: ClusterClock, tail: TailWriter,
         on_change: Callable[[list[Pin]], None], on_rebuilt: Callable[[], None],
-        on_publish: Callable[[list[Pin]], None],
+        on_publish: Callable[[list[Pin]], None], on_missed: Callable[[str], None] = lambda id: None,
     ) -> None:
         """`on_change` gets the records that a merge changed, and before those tombstones for the live ones that were
         replaced by records that need other blocks or fewer. `on_rebuilt` follows the rebuild of a damaged database from
         the journal. Both are called on the hub, and must not block.
 
         `on_publish` is called before this node publishes live records, and after it has published tombstones. It
-        may block.
+        may block. `on_missed` gets the ID of a member that did not take a push, and must not block.
         """
         super().__init__("catalog")
         self.catalog = catalog
@@ -117,7 +131,8 @@ class ReplicatedCatalog(Worker):
         self._skipped_checks = 0
         self._merge_locks: weakref.WeakValueDictionary[str, green.Semaphore] = weakref.WeakValueDictionary()
         self._changing, self._digests_before = 0, list[int]()
-        self._on_change, self._on_rebuilt, self._on_publish = on_change, on_rebuilt, on_publish
+        self._on_change, self._on_rebuilt, self._on_missed = on_change, on_rebuilt, on_missed
+        self.on_publish = on_publish
         self.changes = green.Signal()
         """Notified with `on_change` and `on_rebuilt`, and when the journal may need a rewrite."""
         self._add_loop("expire", self.expire, wakes_on=[self.changes])
@@ -158,6 +173,27 @@ class ReplicatedCatalog(Worker):
 
     # --- records -------------------------------------------------------------------------------------
 
+    def paged(self, read: Callable[[Pin | None, int], list[Pin]]) -> Iterator[Pin]:
+        """Yield all that a query returns, which takes the last record of the previous page and a limit."""
+        after, limit = None, FIRST_PAGE
+        while True:
+            page = self.run(read, after, limit)
+            yield from page
+            if len(page) < limit:
+                return
+            after, limit = page[-1], min(8 * limit, MAX_PAGE)
+
+    @property
+    def members_without_history(self) -> list[str]:
+        """The names of the members for whose sake new records still get no history."""
+        return [] if self.catalog.has_history else lacking(Feature.HISTORY, self._cluster.members())
+
+    def in_common_form(self, records: list[Pin]) -> list[Pin]:
+        """Return what to publish for these records, so that all members understand it."""
+        if not self.members_without_history:
+            return records
+        return in_former_form(records, lambda name: self.paged(functools.partial(self.catalog.named, name)))
+
     def stamp(self) -> int:
         """Return a stamp that is newer than every record seen so far."""
         return self._clock.tick(self.now_ms(), STAMP_STEP)
@@ -168,6 +204,19 @@ class ReplicatedCatalog(Worker):
         return max(now_ms, min(hlc.ms_of(self._clock.last), now_ms + hlc.MAX_FOLLOW_MS))
 
     def problems(self) -> list[Problem]:
+        """Report what keeps nodes from taking each other's pins."""
+        return [*self._future_stamps(), *self._late_old_members()]
+
+    def _late_old_members(self) -> list[Problem]:
+        known = [member for member in self._cluster.members() if member.version]
+        if not self.catalog.has_history or not (names := lacking(Feature.HISTORY, known)):
+            return []
+        return [Problem("degraded", (
+            f"{', '.join(names)} cannot take this cluster's pins, which have a history that needs p2pfs 0.11; "
+            "upgrade there"
+        ))]
+
+    def _future_stamps(self) -> list[Problem]:
         """Report stamps that a clock has issued while it was wrong. `ClusterClock` reports one that still is."""
         left_ms = hlc.ms_of(self._clock.last) - self.now_ms() - hlc.MAX_AHEAD_MS
         if left_ms <= 0 or self.clock.problems():
@@ -262,7 +311,7 @@ class ReplicatedCatalog(Worker):
         Unless `may_lower` is set, an existing pin's redundancy and lifetime are not reduced. A known SHA-256 is kept,
         and so are its stripes until something has replaced them.
         """
-        records = list(records)
+        records = self.in_common_form(list(records))
         return [
             pin if existing is None else _replacing(existing, pin, may_lower)
             for pin, existing in zip(records, self._lookup(records), strict=True)
@@ -289,11 +338,11 @@ class ReplicatedCatalog(Worker):
         return sum(not pins.is_purgeable(pin, cutoff_ms) for pin in missing)
 
     def outranking_stamp(self, records: list[Pin]) -> int:
-        """Return the latest stamp among the local tombstones that supersede any of these live records; 0 if none do."""
+        """Return the latest stamp among the local tombstones that outrank any of these live records; 0 if none do."""
         live = [pin for pin in records if not pin.removed]
         return max((
             existing.stamp for pin, existing in zip(live, self._lookup(live), strict=True)
-            if existing is not None and existing.removed and pins.supersedes(existing, pin)
+            if existing is not None and _is_outranked(pin, existing)
         ), default=0)
 
     def parse_records(self, batch: PinBatch) -> list[Pin]:
@@ -328,16 +377,16 @@ class ReplicatedCatalog(Worker):
         if self.catalog.is_full and None in self._lookup(records):
             raise errors.NoSpace(self.full_message())
         if live := [it for it in records if not it.removed]:
-            self._on_publish(live)
+            self.on_publish(live)
         for attempts_left in reversed(range(ATTEMPTS if retries else 1)):
             for pin in records:
                 self._clock.observe(pin.stamp, self.now_ms())
             published, tombstone = self._push(records, quorum, is_last=not attempts_left)
             if not tombstone:
                 break
-            records = [it if it.removed else it._replace(stamp=max(it.stamp, tombstone + 1)) for it in records]
+            records = [it if it.removed else it.revised(max(it.stamp, tombstone + 1)) for it in records]
         if removed := [it for it in records if it.removed]:
-            self._on_publish(removed)
+            self.on_publish(removed)
         return published
 
     def _push(self, records: list[Pin], quorum: int | None, is_last: bool) -> tuple[Published, int]:
@@ -368,6 +417,7 @@ class ReplicatedCatalog(Worker):
                     "%s did not take a catalog record; anti-entropy will deliver it: %s",
                     peer.member.name, error,
                 )
+                self._on_missed(peer.member.id)
             finally:
                 if remote_stamp:
                     log.info("%s has a newer removal of a pin that was made here", peer.member.name)

@@ -4,51 +4,61 @@
 import os
 import re
 import sqlite3
+from collections.abc import Iterator
 from pathlib import Path
 
 from p2pfs import errors
+from p2pfs.catalog.pin_columns import COLUMNS, FIELDS, PLACEHOLDERS, intact_pin, row_of
+from p2pfs.catalog.pins import partition_of
 from p2pfs.catalog.reserved_space import reserve_of, reserve_space
 from p2pfs.disks import layout
 from p2pfs.disks.datadir import sync_folder
 from p2pfs.disks.migrate.databases import add_pin_columns
 
-SCHEMA = 1
+SCHEMA = 2
 APPLICATION_ID = 0x70327066
 """`p2pf` in ASCII. `file` shows it, and it distinguishes the catalog from other programs' databases."""
-_TABLES = """
+IS_LATE = "position / 65536000 - created > 2"
+"""SQL that is true if a version's position, read as a stamp, is seconds later than its date. Few versions are so."""
+IS_TAGGED = "history NOT GLOB '* - by:*'"
+"""SQL that is true if a version has tags."""
+_PINS = """
 CREATE TABLE pins (
     cid BLOB NOT NULL, name TEXT NOT NULL, size INTEGER NOT NULL, sha256 TEXT, replicas INTEGER NOT NULL,
     blocks INTEGER NOT NULL, created INTEGER NOT NULL, stamp INTEGER NOT NULL, origin TEXT NOT NULL,
-    removed INTEGER NOT NULL, bucket INTEGER NOT NULL, digest BLOB NOT NULL, expires INTEGER, coding TEXT, notes TEXT,
-    PRIMARY KEY (cid, name)
+    removed INTEGER NOT NULL, expires INTEGER, coding TEXT, notes TEXT, history TEXT,
+    serial INTEGER NOT NULL, position INTEGER NOT NULL, bucket INTEGER NOT NULL, digest BLOB NOT NULL,
+    PRIMARY KEY (cid, name, serial)
 ) WITHOUT ROWID;
-CREATE INDEX pins_by_age ON pins (stamp DESC, cid, name) WHERE NOT removed;
-CREATE INDEX pins_by_name ON pins (name, stamp DESC) WHERE NOT removed;
-CREATE INDEX pins_by_sha256 ON pins (sha256, stamp DESC) WHERE NOT removed AND sha256 IS NOT NULL;
-CREATE INDEX pins_by_bucket ON pins (bucket, digest);
 """
 FRESH_KEY = "fresh"
 """A `meta` key that is present from the creation of the tables until their initial load is confirmed."""
-_LATER = """
+NEWEST_STAMP_KEY = "newest_stamp"
+"""A `meta` key for the largest stamp that a record has had. That record may since have lost a merge."""
+_REST = f"""
+CREATE INDEX pins_by_age ON pins (position DESC, cid, name, serial) WHERE NOT removed;
+CREATE INDEX pins_by_name ON pins (name, position DESC, cid, serial, created) WHERE NOT removed;
+CREATE INDEX pins_by_sha256 ON pins (sha256, position DESC) WHERE NOT removed AND sha256 IS NOT NULL;
+CREATE INDEX pins_by_bucket ON pins (bucket, digest);
+CREATE INDEX pins_by_expiry ON pins (removed, expires) WHERE expires IS NOT NULL;
+CREATE INDEX late_pins ON pins (name, position DESC, cid, serial, created) WHERE NOT removed AND {IS_LATE};
+CREATE INDEX tagged_pins ON pins (name, position DESC, cid, serial) WHERE NOT removed AND {IS_TAGGED};
+CREATE INDEX tombstones_by_age ON pins (stamp DESC, cid, name, serial) WHERE removed;
+CREATE INDEX tombstones_by_name ON pins (name, position DESC, cid, serial, stamp) WHERE removed;
 CREATE TABLE IF NOT EXISTS meta (key TEXT PRIMARY KEY, value TEXT NOT NULL) WITHOUT ROWID;
-CREATE INDEX IF NOT EXISTS tombstones_by_age ON pins (stamp DESC, cid, name) WHERE removed;
-CREATE INDEX IF NOT EXISTS tombstones_by_name ON pins (name, created, stamp) WHERE removed;
 CREATE INDEX IF NOT EXISTS meta_copy ON meta (key, value);
-CREATE INDEX IF NOT EXISTS pins_by_expiry ON pins (removed, expires) WHERE expires IS NOT NULL;
 CREATE TABLE IF NOT EXISTS dropped_maps (cid TEXT PRIMARY KEY, at_ms INTEGER NOT NULL) WITHOUT ROWID;
 """
-"""Added after the first release. Older versions can still use the file, so SCHEMA is unchanged.
-
-A `meta` row is damaged if it differs from `meta_copy`. Unlike a checksum, an index stays correct when an older version
-writes.
-"""
+"""A `meta` row is damaged if it differs from `meta_copy`. A file of schema 1 may have the last three already."""
 _INDEXES = {
     "pins_by_expiry": (("removed", "expires"), "{0}.expires IS NOT NULL"),
-    "pins_by_age": (("stamp",), "NOT {0}.removed"),
+    "pins_by_age": (("position",), "NOT {0}.removed"),
     "tombstones_by_age": (("stamp",), "{0}.removed"),
-    "pins_by_name": (("stamp",), "NOT {0}.removed"),
-    "tombstones_by_name": (("stamp",), "{0}.removed"),
-    "pins_by_sha256": (("sha256", "stamp"), "NOT {0}.removed AND {0}.sha256 IS NOT NULL"),
+    "pins_by_name": (("position", "created"), "NOT {0}.removed"),
+    "late_pins": (("position", "created"), "NOT {0}.removed AND {0}.position / 65536000 - {0}.created > 2"),
+    "tagged_pins": (("position",), f"NOT {{0}}.removed AND {{0}}.{IS_TAGGED}"),
+    "tombstones_by_name": (("position", "stamp"), "{0}.removed"),
+    "pins_by_sha256": (("sha256", "position"), "NOT {0}.removed AND {0}.sha256 IS NOT NULL"),
     "pins_by_bucket": (("bucket", "digest"), "TRUE"),
 }
 """For each index, the columns that it holds besides the key, and the condition for the records that it covers."""
@@ -93,11 +103,9 @@ def open_database(path: Path) -> tuple[sqlite3.Connection, bool]:
         db.execute("BEGIN IMMEDIATE")
         if is_new:
             _make_tables(db)
-        else:
-            add_pin_columns(db)
-        _run(db, _LATER)
-        if is_new:
             db.execute("INSERT INTO meta VALUES (?, 'yes')", (FRESH_KEY,))
+        elif _schema_of(db) == 1:
+            _migrate(db, path)
         db.execute("COMMIT")
         verdict = db.execute("PRAGMA quick_check(1)").fetchone()[0]
         if verdict != "ok":
@@ -125,15 +133,43 @@ def _check_identity(db: sqlite3.Connection, path: Path) -> None:
     """Raise Refused unless the file is a catalog with our schema. Call this before any write."""
     if db.execute("PRAGMA application_id").fetchone()[0] != APPLICATION_ID:
         raise errors.Refused(f"{path} is a database of another program; set another data_dir")
-    version = db.execute("PRAGMA user_version").fetchone()[0]
-    if version != SCHEMA:
+    if not 1 <= (version := _schema_of(db)) <= SCHEMA:
         raise errors.Refused(f"{path} has schema {version}, this p2pfs knows {SCHEMA}; upgrade p2pfs")
 
 
+def _schema_of(db: sqlite3.Connection) -> int:
+    return int(db.execute("PRAGMA user_version").fetchone()[0])
+
+
 def _make_tables(db: sqlite3.Connection) -> None:
-    _run(db, _TABLES)
+    _run(db, _PINS + _REST)
     db.execute(f"PRAGMA user_version = {SCHEMA}")
     db.execute(f"PRAGMA application_id = {APPLICATION_ID}")
+
+
+def _migrate(db: sqlite3.Connection, path: Path) -> None:
+    """Copy the pins of schema 1, whose key was a name and a CID, into today's table. No record changes."""
+    add_pin_columns(db)
+    db.execute("ALTER TABLE pins RENAME TO former_pins")
+    _run(db, _PINS)
+    db.executemany(f"INSERT INTO pins ({COLUMNS}) VALUES ({PLACEHOLDERS})", _former_rows(db, path))
+    db.execute("DROP TABLE former_pins")
+    _run(db, _REST)
+    db.execute("INSERT INTO meta SELECT ?, ifnull(max(stamp), 0) FROM pins", (NEWEST_STAMP_KEY,))
+    db.execute(f"PRAGMA user_version = {SCHEMA}")
+
+
+def _former_rows(db: sqlite3.Connection, path: Path) -> Iterator[tuple[object, ...]]:
+    """Raises Corrupt rather than leave a record out, whose blocks would then look like garbage."""
+    fields = FIELDS.replace("history", "NULL")
+    count = 0
+    for row in db.execute(f"SELECT {fields}, digest FROM former_pins ORDER BY cid, name"):
+        if (pin := intact_pin(row)) is None:
+            raise errors.Corrupt(f"{path}: the record {ascii(row[1])[:80]} is corrupt")
+        count += 1
+        yield row_of(pin, partition_of(pin.key), int.from_bytes(row[-1]))
+    if count != db.execute("SELECT count(cid) FROM former_pins INDEXED BY pins_by_bucket").fetchone()[0]:
+        raise errors.Corrupt(f"{path}: the table and an index differ in their number of records")
 
 
 def _run(db: sqlite3.Connection, script: str) -> None:
@@ -144,7 +180,7 @@ def _run(db: sqlite3.Connection, script: str) -> None:
 
 def _hidden_by(index: str) -> str:
     columns, condition = _INDEXES[index]
-    same = " AND ".join(f"entry.{column} = row.{column}" for column in ("cid", "name", *columns))
+    same = " AND ".join(f"entry.{column} = row.{column}" for column in ("cid", "name", "serial", *columns))
     return (
         f"({condition.format('row')} AND NOT EXISTS (SELECT 1 FROM main.pins AS entry INDEXED BY {index} "
         f"WHERE {same} AND {condition.format('entry')}))"

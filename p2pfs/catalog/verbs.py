@@ -11,11 +11,13 @@ from p2pfs.formats.json_records import at_most, between
 from p2pfs.protocol import wire
 from p2pfs.protocol.arguments import NumberWord
 from p2pfs.protocol.hello import MemberId
-from p2pfs.protocol.rights import MEMBER
+from p2pfs.protocol.rights import MEMBER, Right
 from p2pfs.protocol.verbs import MAX_BLOCK, MAX_MESSAGE, NOTHING, Streaming, Verb
 
 MAX_WATERMARKS = 8192
 """Limit on indirect watermarks, in a response and in memory. Pins removed by members beyond it may reappear."""
+CUT_OFF = "and cannot be asked"
+"""Is in the message of Unavailable if this node lacks other members' pins, so that another node may do better."""
 _DIGEST = re.compile(rb"[0-9a-f]{32}")
 
 
@@ -111,6 +113,29 @@ class Partition(NamedTuple):
     body: RecordDigests
 
 
+class Knowledge(NamedTuple):
+    """How much a node knows of the stores in its cluster."""
+
+    is_current: bool
+    until: float | None = None
+    """Otherwise the Unix time up to which it knows them all, or None if it cannot tell."""
+
+
+class Proposal(NamedTuple):
+    """A new version that is to exist only if it follows the newest."""
+
+    record: Pin
+    base: Annotated[int, between(0, hlc.MAX_STAMP)]
+    """The position of the version that the writer has read."""
+
+
+class Decision(NamedTuple):
+    """The response to DECIDE."""
+
+    rivals: Annotated[list[Pin], at_most(2)]
+    """The records that the writer had not seen. Without any, the decider has merged the proposal."""
+
+
 PIN = Verb("PIN", PinBatch, PinResponse, MEMBER, MAX_MESSAGE, is_control=True, weight=2.0)
 """Merge these records durably. An empty list asks for the watermarks and the size of the catalog."""
 DIGESTS = Verb("DIGESTS", NOTHING, Digests, MEMBER, is_control=True)
@@ -119,3 +144,7 @@ DIFFPINS = Streaming("DIFFPINS", Partition, PinBatch, RecordDigests, MEMBER, MAX
 """Stream the records of a partition that the caller lacks, and then list those that only the caller has."""
 CATALOG = Streaming("CATALOG", PinBatch, PinBatch, NOTHING, MEMBER, MAX_MESSAGE, is_control=True)
 """Stream a page of the whole catalog in key order, after the given record if there is one."""
+DECIDE = Verb("DECIDE", Proposal, Decision, MEMBER, MAX_MESSAGE, is_control=True)
+"""Merge a record durably, unless its name has changed since its base."""
+OFFLINE = Verb("OFFLINE", NOTHING, Knowledge, Right.READ)
+"""From now on, this connection takes the newest version that the node knows, even if it may have missed one."""

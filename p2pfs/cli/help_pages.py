@@ -77,6 +77,10 @@ EXAMPLES = {
     "explain": """\
   p2pfs-cli explain photos
 """,
+    "mv": """\
+  p2pfs-cli mv draft.md thesis.md                     rename it, with its history
+  p2pfs-cli mv nlp/ archive/nlp/                      move a folder of names
+""",
     "rm": """\
   p2pfs-cli rm photos                                 remove the name and all its versions
   p2pfs-cli rm -r nlp/old/ s3://logs/2024/            remove whole folders

@@ -49,7 +49,7 @@ class Invocation:
             self._client = Client(
                 self.options["--node"], tls_dir=self.options["--tls-dir"], key_file=self.options["--key-file"],
                 passphrase=self._passphrase, cluster=self.options["--cluster"],
-                failover=not any(map(self.options.get, ABOUT_ONE_NODE)),
+                failover=not any(map(self.options.get, ABOUT_ONE_NODE)), offline=bool(self.options["--offline"]),
             )
         if self.timeout_s is not None:
             self._client.timeout_s = max(0.001, self._start_s + self.timeout_s - time.monotonic())

@@ -99,7 +99,7 @@ class Output:
             print_stderr(printable(text))
 
     def finding(self, text: str) -> None:
-        """Print a problem found by a check. It is never suppressed, because it explains the exit code."""
+        """Print a problem that was found. It is never suppressed: it may explain the exit code."""
         print_stderr(f"p2pfs-cli: {printable(text)}")
 
     def error(self, error: errors.P2pfsError, cause: BaseException | None = None) -> None:

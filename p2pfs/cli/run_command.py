@@ -48,6 +48,7 @@ COMMANDS = {
     "du": "commands.du:du",
     "cp": "commands.buckets:copy",
     "explain": "commands.pins:explain",
+    "mv": "commands.pins:move",
     "rm": "commands.pins:remove",
     "restore": "commands.pins:restore",
     "id": "commands.upload:id_",

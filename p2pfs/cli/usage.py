@@ -5,7 +5,8 @@ p2pfs-cli: store files in a p2pfs cluster, and get them back verified.
 
 Usage: p2pfs-cli [options] VERB ...
 
-  Files        store  get  cat  ls  find  stat  du  diff  rm  restore  mount
+  Files        store  get  cat  ls  find  stat  du  mount
+  Versions     diff  mv  rm  restore
   Buckets      s3  apply  snapshot  cp
   Health       status  df  top  doctor  explain  test-alert
   Machines     peers  invite  disk  can-stop  drain  forget
@@ -34,7 +35,7 @@ Usage:
                             [--replicas=N] [--chunker=C] [--hash=H] [--dry-run] [--keep=N] [--expires=TIME]
                             [--preserve | --no-preserve] [--strict] [--one-file-system] [--no-sha256]
                             [--parity=CODE] [--like=REF] [--rehash] [--exclude=PATTERN]...
-                            [--exclude-from=FILE]... [--] PATH...
+                            [--exclude-from=FILE]... [--tag=TAG]... [--if-version=ID] [--append] [--] PATH...
   p2pfs-cli [options] get [--output=PATH] [--force] [--update] [--delete] [--dry-run] [--use-umask]
                           [--like=REF] [--] REF [TARGET]
   p2pfs-cli [options] cat [--offset=SIZE] [--length=SIZE] [--] REF
@@ -47,6 +48,7 @@ Usage:
   p2pfs-cli [options] df
   p2pfs-cli [options] du [--fresh] [--] [PREFIX]
   p2pfs-cli [options] explain [--] REF
+  p2pfs-cli [options] mv [--force] [--dry-run] [--] OLD NEW
   p2pfs-cli [options] rm [--recursive] [--keep-last=N] [--older-than=TIME] [--dry-run] [--] REF...
   p2pfs-cli [options] restore [--dry-run] [--] REF...
   p2pfs-cli [options] id [--chunker=C] [--hash=H] [--one-file-system]
@@ -153,9 +155,11 @@ Verbs for content:
   du        show what a name, a folder or s3://BUCKET takes: its SIZE, its SPACE on the disks with old
             versions and redundancy, and how much of that its removal FREES
   explain   show where each block of a REF is and should be, and how to repair missing ones
-  rm        remove a name with all its versions, one version by its CID or date, or an object; restore
+  mv        rename a name with all its versions, or each name in a folder; a NEW that ends with a slash is a
+            folder. With --force, NEW may exist, and its own versions become the earlier ones
+  rm        remove a name with all its versions, one version by its ID or date, or an object; restore
             brings pins back until garbage collection deletes their blocks (after gc_grace, one day by default)
-  restore   undo rm: restore the newest version of a name, or the version with a given CID;
+  restore   undo rm: restore all versions of a name that were removed together, or one by its ID or date;
             `restore 'photo*'` restores all matching names that ls --removed lists
   id        print the CID of a file or directory without storing it; needs no node
   import    import a CAR file (`-` for standard input) and pin its roots
@@ -273,6 +277,8 @@ Options of all verbs:
   -q --quiet         print only results and errors, without progress or remarks
   --timeout=TIME     deadline for the whole command, such as 30s or 10m; by default a command runs
                      while it makes progress, and fails after 60 s without a response
+  --offline          take the newest version that the node knows, even if it is cut off and may have missed
+                     one; a warning says how old that knowledge is
   --key-file=FILE    key of encrypted content: 32 secret bytes (or 64 hex digits) in a file that only
                      you can read; create one with (umask 077; openssl rand -hex 32 > FILE)
   --passphrase-file=FILE  file with the passphrase, for storing and for reading; defaults to
@@ -311,8 +317,12 @@ Options of some verbs:
   --strict           store nothing if any file has to be skipped
   --preserve         preserve modes and times; this changes the CIDs
   --no-preserve      do not preserve modes and times, regardless of client.ini
-  --keep=N           after storing, keep the N newest versions of the name, and the N newest complete ones; for
-                     s3 export, remove all but the N newest exports, and the blocks that only they need
+  --keep=N           after storing, keep the N newest versions of the name, the N newest that are complete and
+                     not empty, and the tagged ones; for s3 export, remove all but the N newest exports, and the
+                     blocks that only they need
+  --tag=TAG          label the version, so that NAME@TAG means it until a later one gets that tag; may be repeated
+  --if-version=ID    store only if this is still the newest version; with `none`, only if the name does not exist
+  --append           add the file to the end of the name's newest version
   --metadata-only    export no content; an import then needs the blocks to be in the cluster
   --verify           also read the blocks that only earlier exports need
   --trust-sizes      trust each block of the backup that has the right size
@@ -330,7 +340,7 @@ Options of some verbs:
   --update           synchronize a directory or file with REF; files that are not in REF stay
   --delete           with --update, delete files that are not in REF, but none that its store left out
   --use-umask        create files as the umask allows, even if they were private or REF does not say
-  --versions         list each version of a name with its date, including restorable removed ones;
+  --versions         list each version of a name with its date, ID and author, including restorable removed ones;
                      for s3://BUCKET/KEY or a prefix, the versions and delete markers of objects;
                      for NAME/path, when it was added, changed and removed. With find, search all versions
   -r --recursive     also list everything inside directories, or with s3:// inside the buckets;
@@ -340,8 +350,8 @@ Options of some verbs:
                      PATTERNs filter the list
   --sort=COLUMN      sort by name, size or date; by default the newest come first
   --reverse          reverse the order
-  --keep-last=N      keep the N newest versions
-  --older-than=TIME  only versions older than TIME, such as 30d
+  --keep-last=N      keep the N newest versions, and the tagged ones
+  --older-than=TIME  only versions that were last stored over TIME ago, such as 30d, and have no tag
   --wait             wait for completion, showing progress and the result; Ctrl-C only stops waiting
   --verbose          also show blocks, stripes, pins, the ledger and the audit
   --workers          also list the node's background work, with its progress and errors
@@ -379,6 +389,7 @@ REF, the name of something stored:
   photos                    a pin's name           photos/2024/a.jpg    a path inside it
   photos@2026-12-24         the newest version at the end of that day; also @2026-12-24T18:30, and /path
   photos@3w                 the newest version three weeks ago; also @90m, @2d, and /path. Not for rm or restore
+  photos@best               the version with that tag; also @ID, with an ID that ls --versions prints
   bafy...tkabd4             a version as ls prints it, or the start of its CID; /path may follow
   sha256:9f86d081...        the SHA-256 of a stored file; a line of sha256sum output also works
   BUCKET/KEY                an S3 object; if a pin has that name too, write s3://BUCKET/KEY or p2pfs://NAME

@@ -10,8 +10,7 @@ from p2pfs.formats.crypt import without_key
 SYNONYMS = {
     "add": "store", "put": "store", "upload": "store", "push": "store", "backup": "store", "pin": "store",
     "save": "store", "write": "store", "copy": "store or get", "sync": "store or get --update",
-    "rsync": "store or get --update", "mv": "store --name=NEW, then rm OLD",
-    "rename": "store --name=NEW, then rm OLD",
+    "rsync": "store or get --update", "move": "mv", "rename": "mv",
     "fetch": "get", "download": "get", "pull": "get", "read": "cat", "show": "cat", "open": "cat",
     "list": "ls", "dir": "ls", "pins": "ls", "search": "find", "locate": "find", "tree": "ls",
     "versions": "ls --versions", "history": "ls --versions", "log": "ls --versions", "snapshots": "ls --versions",

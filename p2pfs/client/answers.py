@@ -47,6 +47,15 @@ class Listed(NamedTuple):
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
     encrypted: bool = False
     """As in `PinRow`."""
+    version: str | None = None
+    """Its ID, for `NAME@ID`. An unnamed pin has none."""
+    author: str | None = None
+    """The certificate, login or local user that has stored it, if that is known."""
+    tags: tuple[str, ...] = ()
+    confirmed: float | None = None
+    """When the same content was last stored."""
+    is_forked: bool = False
+    """In a name's history: whether the next version was stored without knowledge of this one."""
 
 
 class Granted(NamedTuple):

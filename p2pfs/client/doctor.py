@@ -5,12 +5,14 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from p2pfs import errors
 from p2pfs.admin.status_verbs import Facts, Status
 from p2pfs.client.client import Client
 from p2pfs.formats.json_records import encode
 from p2pfs.formats.problems import KIT_ADVICE
 from p2pfs.health.duplicate_members import RENAME_ADVICE
 from p2pfs.health.status_summary import digest
+from p2pfs.pins.verbs import OVERLAPS
 from p2pfs.units import format_duration, format_size
 
 MAX_CLOCK_SKEW_S = 10.0
@@ -220,6 +222,23 @@ def diagnose(client: Client, status: Status | None = None) -> tuple[list[Facts],
     """Check all members through one node, and return their facts and all findings."""
     nodes = client.facts()
     return nodes, [*findings(nodes), *_health_findings(status or client.status())]
+
+
+def overlap_findings(client: Client) -> list[Finding]:
+    """Report names that lie inside stored directories. The node reads all names for this."""
+    try:
+        overlaps = client._call(OVERLAPS, None)
+    except errors.UnknownVerb:  # a node of 0.10.0
+        return []
+    except errors.Unavailable as error:
+        return [Finding("", f"cannot tell whether names lie inside stored directories: {error}", "", is_wrong=False)]
+    return [
+        Finding(
+            "", f"the name {overlap.name!r} lies inside the stored directory {overlap.directory!r}, so a path can have "
+            "two contents, and the directory cannot be stored again", f"move such names away: {overlap.advice}",
+        )
+        for overlap in overlaps
+    ]
 
 
 def beyond_status(results: Sequence[Finding], reasons: Sequence[str]) -> list[Finding]:

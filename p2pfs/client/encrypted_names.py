@@ -1,7 +1,6 @@
 """Finds out whether a REF that is no link leads into a pin that a client has encrypted.
 
-The client asks before it reads. It cannot leave this to the node, which must serve ciphertext by its CID to the readers
-of links, and cannot follow a path into an encrypted directory.
+A read does not ask first. It sends a `guarded` REF, and looks for the pin `behind` the node's refusal.
 """
 
 import contextlib
@@ -13,8 +12,9 @@ from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.client.encryption_secrets import Secrets
 from p2pfs.client.rpc.calls import Calls
 from p2pfs.client.rpc.deadline import Deadline
+from p2pfs.cluster.features import Feature
 from p2pfs.formats.crypt import notes
-from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.cid import CID, begins_with_cid
 from p2pfs.formats.version_refs import PIN_SCHEME, ShortCid
 from p2pfs.pins.verbs import NOTES, READ, STAT, ByRef, Notes, ReadRange, Stat
 lazy from p2pfs.client.download.get import describe
@@ -75,6 +75,26 @@ class EncryptedPin(NamedTuple):
         return root_header.link_of(self.root, header)
 
 
+def guarded(calls: Calls, ref: str, deadline: Deadline) -> str:
+    """Return the REF in a form for which the node gives no ciphertext. A bare CID does, for the readers of links."""
+    if ref.startswith((SCHEME, *_STORED_BYTES)):
+        return ref
+    if not calls.pool.node_has(Feature.ENCRYPTED_PINS, deadline) and find(calls, ref, deadline):
+        raise errors.Encrypted.by_client(ref)
+    return PIN_SCHEME + ref if begins_with_cid(ref) else ref
+
+
+def behind(calls: Calls, ref: str, error: errors.P2pfsError, deadline: Deadline) -> EncryptedPin | None:
+    """Return the pin that explains Encrypted, or NotFound: a node cannot follow a path into an encrypted directory."""
+    if isinstance(error, errors.Encrypted):
+        return find(calls, ref, deadline)
+    if ref.startswith((SCHEME, *_STORED_BYTES)):
+        return None
+    with contextlib.suppress(errors.NotFound, errors.Unavailable):  # the first error says more
+        return _find_above(calls, ref, deadline)
+    return None
+
+
 def find(calls: Calls, ref: str, deadline: Deadline) -> EncryptedPin | None:
     """Return None if the REF means anything else. Raises what resolving it raises, such as NotFound."""
     found = examine(calls, ref, deadline)
@@ -87,12 +107,9 @@ def examine(calls: Calls, ref: str, deadline: Deadline) -> EncryptedPin | Notes 
         return None
     try:
         found = calls.call(deadline, NOTES, ByRef(ref))
-    except errors.UnknownVerb:  # the node keeps no notes
-        return None
-    except (errors.NotFound, errors.Unavailable):
-        with contextlib.suppress(errors.NotFound, errors.Unavailable):  # the first error says more
-            if pin := _find_above(calls, ref, deadline):
-                return pin
+    except errors.NotFound as error:
+        if pin := behind(calls, ref, error, deadline):
+            return pin
         raise
     if not (sealed := _sealed(found)):
         return found

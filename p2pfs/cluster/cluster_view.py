@@ -107,6 +107,9 @@ class Cluster:
         self.on_change = on_change
         self.changes = green.Signal()
         """Notified with `on_change`, when a member's state, incarnation or disks change, and for `reverse_clients`."""
+        self.generation = 0
+        """Grows whenever a member's state, incarnation, reachability or disks change."""
+        self._has_suspects = False
         self._states: list[tuple[str, str, int, int]] = []
         self.disk_losses = DiskLosses(own_disks)
         self.disk_counts: dict[str, int] = {}
@@ -133,6 +136,8 @@ class Cluster:
         states = [(it.id, it.state, it.incarnation, it.all_disks) for it in self.membership.snapshot()]
         if (inputs, states) != (self._inputs, self._states):
             self._states = states
+            self.generation += 1
+            self._has_suspects = any(member.state == "suspect" for member in self.essential_members())
             self.changes.notify()
         if inputs != self._inputs:
             self._inputs, is_first = inputs, self._placement is None
@@ -180,6 +185,11 @@ class Cluster:
     def unreached_by(self) -> list[Member]:
         """Members that recently reported that they cannot reach this node."""
         return self._recent_reporters(self._unreached_by)
+
+    @property
+    def may_miss_pushes(self) -> bool:
+        """Whether some member that others still reach may be unable to reach this node."""
+        return self._has_suspects or self.membership.has_broken_link() or bool(self._unreached_by and self.unreached_by)
 
     @property
     def reverse_clients(self) -> list[Member]:

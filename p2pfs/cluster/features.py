@@ -18,10 +18,12 @@ _UNKNOWN = (0, 0)
 
 @enum.unique
 class Feature(enum.Enum):
-    """What a member of the last release lacks, and the version from which all nodes have it.
+    """What a member of the last release lacks, and the version from which all nodes have it."""
 
-    A row has the form `NAME = "what it is", (0, 11)`.
-    """
+    HISTORY = "the history of names, with authors and tags", (0, 11)
+    """`catalog/former_records.py` and `Follow.knows_history` go with this row."""
+    ENCRYPTED_PINS = "refusing the name of an encrypted pin", (0, 11)
+    """`ConnectionPool.node_has` goes with this row."""
 
     def __init__(self, title: str, since: tuple[int, int]) -> None:
         self.since = since

@@ -162,7 +162,6 @@ class Marking:
                 raise errors.NotFound(f"{resolved.cid} is not pinned")
             yield pins
             return
-        # Iterate by timestamp: a raised pin moves in that order, but never past the cursor.
         yield from self.gc_roots.pinned(BATCH)
 
     def require_space(self, selection: Selection, policy: Redundancy) -> None:

@@ -57,6 +57,15 @@ class SourceNotes(NamedTuple):
         """Return the notes with more gaps."""
         return self._replace(gaps=outermost([*self.gaps, *paths]))
 
+    def with_subtree(self, path: str, inner: SourceNotes) -> SourceNotes:
+        """Return the notes with those of another store, whose root is now at `path`. Its patterns make that a gap."""
+        def moved(paths: Iterable[str]) -> list[str]:
+            return [f"{path}/{inner_path}".removesuffix("/") for inner_path in paths]
+
+        has_patterns = inner.excludes or inner.ignore_files or inner.has_more_gaps
+        notes = self.with_gaps([path] if has_patterns else moved(inner.gaps))
+        return notes._replace(private=outermost([*self.private, *moved(inner.private)]))
+
     def with_move(self, source: str, target: str) -> SourceNotes:
         """Return the notes in which `target` is as private as `source`."""
         if covers(self.private, source):

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from p2pfs import errors
 from p2pfs.catalog.catalog import Catalog
-from p2pfs.catalog.pins import Pin
+from p2pfs.catalog.pins import Pin, supersedes
 from p2pfs.catalog.schema import quarantine
 from p2pfs.cluster import members_file, revoked_file
 from p2pfs.cluster.hlc import ms_of, stamp_of
@@ -69,7 +69,7 @@ class MetadataMerge:
         if not copy.position.stamp:  # `data_dir` has all of its lines
             return False
         pins = _pins(copy, lambda stamp: stamp != stamp_of(ms_of(stamp)))
-        return any((own := self._catalog.record(it.key)) and own.stamp < it.stamp for it in pins)
+        return any((own := self._catalog.record(it.key)) and supersedes(it, own) for it in pins)
 
     def merge(self, newer: list[Copy], opens_buckets: bool) -> None:
         """Take the changes of the copies that `newer` returned. Raises NoSpace, Refused.

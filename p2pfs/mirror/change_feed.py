@@ -11,6 +11,7 @@ from p2pfs.access.access_keys import PLAINTEXT_PREFIX
 from p2pfs.access.key_format import KEY_KINDS
 from p2pfs.buckets.master_keys.registry import ESCROW_KINDS
 from p2pfs.buckets.rows import dump_value
+from p2pfs.catalog.former_records import for_former_mirror
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.cluster_clock import ClusterClock
 from p2pfs.content.reading.read_ahead import ReadAhead
@@ -70,7 +71,7 @@ class Feed:
         elif request.do == "report":
             self.record_report(session.peer.name, session.peer.id or "", request.lag_ms, request.coverage)
         elif len(row_keys) == 1:
-            page = self.scan(row_keys[0])
+            page = self.scan(row_keys[0], request.knows_history)
         else:
             raise errors.ProtocolError("a scan starts after one key")
         return page
@@ -118,13 +119,13 @@ class Feed:
         self.ledger.proposer.refresh()
         return self.ledger.raft_node.read(read)
 
-    def scan(self, after: RowKey) -> Page:
+    def scan(self, after: RowKey, with_history: bool) -> Page:
         """Return the next rows of one kind and group. Those of pins include tombstones."""
         catalog = self.catalog
 
         def read_pins() -> list[Row]:
             pins = catalog.catalog.bucket(PIN_GROUPS.index(after.bucket))
-            rows = map(pin_row, pins)
+            rows = map(pin_row, pins if with_history else for_former_mirror(pins))
             return sorted(row for row in rows if row.row_key > after)[:PAGE_ROWS]
 
         if after.kind == PIN and after.bucket in PIN_GROUPS:

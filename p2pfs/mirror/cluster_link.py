@@ -74,7 +74,7 @@ class ClusterLink:
         """Yield the rows of one kind and group in order. Raises ProtocolError if others arrive."""
         after, has_more = RowKey(kind, group, "", MIN_VERSION), True
         while has_more:
-            page = self.ask(Follow("scan", keys=_keys([after]), knows_notes=True))
+            page = self.ask(Follow("scan", keys=_keys([after]), knows_notes=True, knows_history=True))
             if (has_more := page.has_more) and not page.rows:
                 raise errors.ProtocolError("the source sent an empty page")
             for row in page.rows:

@@ -39,6 +39,8 @@ class Follow(NamedTuple):
     lag_ms: Number = 0
     knows_notes: bool = False
     """A source of 0.10.0 sends pins without their notes unless this is set. Later ones ignore it."""
+    knows_history: bool = False
+    """A mirror of 0.10.0 refuses a pin that has one."""
     coverage: Coverage | None = None
 
 

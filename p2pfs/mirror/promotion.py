@@ -154,9 +154,9 @@ def promote(copy: Copy, restorer: Restorer, source_keys: list[bytes]) -> Entries
         copy.end_round(site.clock.now_ms(), None, is_whole=False)
     yield from roll_back(copy, epoch)
     names = copy.states(epoch, [PIN], [group for _, group in copy.groups(PIN)])
-    pins = (pin for now, _ in names for pin in sorted(map(pin_of, now), key=lambda it: it.stamp))
+    pins = (pin for now, _ in names for pin in sorted(map(pin_of, now), key=lambda it: it.position))
     for batch in batched(pins, BATCH_ROWS):
-        site.pin_restorer.publish(batch)
+        site.pin_restorer.publish_as_newest(batch)
         yield None
     keys = (_reencrypted(copy, row, source_keys) for kind in KEY_KINDS for row in copy.scan(kind))
     until_ms = site.clock.stamp_ms() + int(1000 * copy.mirror.retain_s)

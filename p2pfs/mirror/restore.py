@@ -61,7 +61,7 @@ def restore_pin(site: MirrorSite, view: MirrorView, epoch: int, name: str, targe
         yield None
     if not rows:
         raise errors.NotFound(f"the mirror had no pin {name[:200]!r} at that time")
-    pin = max(map(pin_of, rows), key=lambda it: it.stamp)
+    pin = max(map(pin_of, rows), key=lambda it: it.position)
     catalog = site.catalog
     if (existing := catalog.run(catalog.catalog.find_name, target)) and existing.cid != pin.cid:
         raise errors.Refused(f"the pin {target[:200]!r} exists; restore to a new name")

@@ -291,7 +291,7 @@ class Server:
             role = "admin" if is_own else self._control_role()
             peer = PeerIdentity(
                 None, "local", f"the control socket, user {uid}", rights.ROLES[role] | Right.LOCAL,
-                "" if is_own else role,
+                "" if is_own else role, uid=uid,
             )
             name = "a client at the control socket"
             self._serve(Stream(sock, name, self._timeouts(peer), takes_descriptors=True, threads=self._threads), peer)

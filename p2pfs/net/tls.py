@@ -60,6 +60,8 @@ class PeerIdentity(NamedTuple):
     """The name in a client's certificate."""
     limit: Limit | None = None
     """The names on which it may work beyond its `rights`."""
+    uid: int | None = None
+    """That of a local user."""
 
 
 PeerFilter = Callable[[PeerIdentity], "str | None"]

@@ -4,6 +4,8 @@ from collections.abc import Callable
 
 from p2pfs.catalog.anti_entropy import AntiEntropy
 from p2pfs.catalog.catalog import Catalog
+from p2pfs.catalog.decider import Decider
+from p2pfs.catalog.freshness import Freshness
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.catalog.tail_writer import TailWriter
@@ -63,11 +65,13 @@ class Engine:
 
         self.catalog = ReplicatedCatalog(
             catalog, cluster, data_dir / "catalog.jsonl", clock, tail, lambda pins: self.audit.pins_changed(pins),
-            lambda: self.anti_entropy.start_over(), on_publish,
+            lambda: self.anti_entropy.start_over(), on_publish, lambda id: self.anti_entropy.sync_soon(id),
         )
         self.anti_entropy: AntiEntropy = AntiEntropy(
             self.catalog, cluster, data_dir, start.repair.sync_interval, lambda peer: self.ledger.look_for_ledger(peer)
         )
+        self.freshness = Freshness(self.anti_entropy, cluster, lambda: config().cluster.write_quorum)
+        self.decider = Decider(cluster, self.catalog, self.freshness)
         self.ledger = ledger = ReplicatedLedger(
             data_dir, cluster, tail, rules,
             lambda result: self.audit.pins_changed(self.gc_roots.changed_by(result)), disks.sleep.allows_routine,
@@ -80,7 +84,7 @@ class Engine:
         self.replicator = Replicator(local, cluster, data_dir / TEMP, Uncommitted(lambda: self.raft_node.writes_since))
         self.stripes = StripeStore(
             local, disks, cluster, self.fetcher, data_dir, self.raft_node.format_upgraded,
-            lambda root: self.catalog.run(catalog.find_cid, root),
+            lambda root: self.catalog.run(catalog.pins_with_maps, root),
         )
         cluster.membership.report_cuts(allows=disks.registry.packing >= Packing.SMALL)
 
@@ -100,7 +104,8 @@ class Engine:
 
         blocks = BlockServer(local, self.stripes, self.serve_buffers)
         self.handlers: list[object] = [
-            cluster, cluster.peers, gossip, self.anti_entropy, ledger, self.raft_node, ledger.raft_cluster,
+            cluster, cluster.peers, gossip, self.anti_entropy, self.freshness, self.decider, ledger, self.raft_node,
+            ledger.raft_cluster,
             self.proposer, blocks, self.audit.dropped_maps,
         ]
         """The components that handle the verbs of members."""

@@ -64,22 +64,28 @@ from p2pfs.node.engine import Engine
 from p2pfs.node.gateway_supervisor import spool_limits
 from p2pfs.pins.browse import BrowseHandlers
 from p2pfs.pins.differences import DifferenceHandlers
-from p2pfs.pins.edit_pins import EditHandlers
 from p2pfs.pins.folder import FolderHandlers
 from p2pfs.pins.inform_holders import PinPublisher
 from p2pfs.pins.limited import Limiter
 from p2pfs.pins.link_object import LinkHandlers
 from p2pfs.pins.list_pins import ListHandlers
 from p2pfs.pins.lookup import LookupHandlers
+from p2pfs.pins.overlaps import Overlaps
 from p2pfs.pins.read import ReadHandlers
-from p2pfs.pins.remove_and_restore import RemoveHandlers
+from p2pfs.pins.remove import RemoveHandlers
 from p2pfs.pins.resolve_ref import Resolver
 from p2pfs.pins.search.handlers import SearchHandlers
 from p2pfs.pins.snapshot import Snapshots
 from p2pfs.pins.stat_and_list import StatHandlers
-from p2pfs.pins.store import StoreHandlers
-from p2pfs.pins.store_batch import BatchStoreHandlers
 from p2pfs.pins.versions import Versions
+from p2pfs.pins.writing.append import Appender
+from p2pfs.pins.writing.directory_editor import DirectoryEditor
+from p2pfs.pins.writing.edit_pins import EditHandlers
+from p2pfs.pins.writing.rename import RenameHandlers
+from p2pfs.pins.writing.store import StoreHandlers
+from p2pfs.pins.writing.store_batch import BatchStoreHandlers
+from p2pfs.pins.writing.undo_removal import Restorer
+from p2pfs.pins.writing.version_writer import VersionWriter
 from p2pfs.repair.scrub.parity_check import ParityCheck
 from p2pfs.repair.scrub.scrub import Scrub
 from p2pfs.restore.content import ContentRestorer
@@ -157,31 +163,38 @@ class Subjects:
         ]
 
         # pins/
-        resolver = Resolver(config, catalog, engine.anti_entropy, objects, engine.fetcher, stripes)
-        publisher = PinPublisher(cluster, catalog, engine.anti_entropy, stripes, uploads)
-        versions = Versions(config, local, cluster, clock, engine.anti_entropy, engine.fetcher, catalog, publisher)
-        self.limiter = limiter = Limiter(resolver, versions)
+        anti_entropy, freshness, fetcher = engine.anti_entropy, engine.freshness, engine.fetcher
+        resolver = Resolver(config, catalog, anti_entropy, freshness, objects, fetcher, stripes)
+        publisher = PinPublisher(cluster, catalog, anti_entropy, stripes, uploads)
+        versions = Versions(config, local, cluster, fetcher, catalog, publisher)
+        writer = VersionWriter(catalog, freshness, engine.decider, versions)
+        overlaps = Overlaps(catalog, fetcher)
+        editor = DirectoryEditor(fetcher, reader, stripes, uploads, overlaps, writer)
+        restorer = Restorer(anti_entropy, freshness, stripes, uploads, catalog, versions, overlaps)
+        self.limiter = limiter = Limiter(resolver, versions, restorer)
         self.handlers += [
             StoreHandlers(
-                config, cluster, objects, stripes, uploads, reader, disk_reports, catalog, streams, policies, versions
+                config, cluster, objects, stripes, uploads, reader, disk_reports, catalog, streams, policies, versions,
+                writer, editor, Appender(reader, uploads, writer, editor),
             ),
-            BatchStoreHandlers(uploads, catalog, policies, versions),
-            LookupHandlers(config, engine.anti_entropy, stripes, reader, catalog),
+            BatchStoreHandlers(uploads, catalog, policies, versions, writer, editor),
+            LookupHandlers(anti_entropy, freshness, stripes, reader, catalog),
             ReadHandlers(master_keys, stripes, reader, resolver, engine.small_reader, streams),
             DifferenceHandlers(config, local, stripes, reader, resolver, versions, streams),
-            StatHandlers(engine.paced_buffers, objects, engine.fetcher, reader, catalog, resolver),
-            ListHandlers(config, engine.anti_entropy, reader, catalog, versions),
-            SearchHandlers(config, engine.anti_entropy, engine.fetcher, catalog, resolver),
+            StatHandlers(engine.paced_buffers, objects, fetcher, reader, catalog, resolver),
+            ListHandlers(anti_entropy, freshness, reader, catalog, versions, restorer),
+            SearchHandlers(freshness, fetcher, catalog, resolver),
             BrowseHandlers(engine.raft_node, stripes, catalog, versions),
-            FolderHandlers(config, engine.anti_entropy, engine.raft_node, objects, master_keys, stripes, catalog),
+            FolderHandlers(anti_entropy, freshness, engine.raft_node, objects, master_keys, stripes, fetcher, catalog),
             EditHandlers(
-                config, local, cluster, engine.fetcher, engine.replicator, stripes, uploads, reader, catalog, versions
+                config, cluster, engine.replicator, stripes, uploads, catalog, versions, writer, editor, restorer
             ),
-            RemoveHandlers(
-                config, cluster, clock, engine.anti_entropy, objects, stripes, uploads, catalog, resolver, versions
-            ),
+            RenameHandlers(engine.replicator, uploads, catalog, versions, writer, editor),
+            RemoveHandlers(config, cluster, clock, anti_entropy, objects, catalog, resolver, editor),
+            restorer, overlaps,
             Snapshots(
-                local, ledger, objects, engine.fetcher, engine.replicator, stripes, uploads, catalog, policies, versions
+                local, ledger, objects, fetcher, engine.replicator, stripes, uploads, catalog, policies, versions,
+                writer,
             ),
             LinkHandlers(
                 objects, master_keys, engine.replicator, uploads, reader, engine.small_reader, resolver, streams,
@@ -226,12 +239,13 @@ class Subjects:
 
         # shares/
         self.share_targets = targets = Targets(
-            config, cluster, engine.anti_entropy, engine.raft_node, objects, revoker, engine.fetcher, stripes, reader,
-            catalog, resolver,
+            cluster, freshness, engine.raft_node, objects, revoker, fetcher, stripes, reader, catalog, resolver
         )
-        self.handlers += [ShareHandlers(
+        shares = ShareHandlers(
             config, identity, cluster, engine.gossip, clock, ledger, revoker, gateways, logins, targets, limiter
-        )]
+        )
+        anti_entropy.keeps_removals_since = shares.oldest_link_ms
+        self.handlers += [shares]
 
         # conversion/
         self.conversions = conversions = PendingRecords(
@@ -255,7 +269,8 @@ class Subjects:
         self.handlers += [
             kits,
             DumpHandlers(
-                config, local, cluster, engine.anti_entropy, ledger, master_keys, catalog, row_restores, pin_restorer
+                config, local, cluster, anti_entropy, freshness, ledger, master_keys, catalog, row_restores,
+                pin_restorer,
             ),
         ]
 

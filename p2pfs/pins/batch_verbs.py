@@ -18,7 +18,7 @@ class Paths(NamedTuple):
 
     paths: Annotated[list[str], at_most(MAX_PATHS)]
     is_certain: bool = True
-    """Whether the other members are asked before a path counts as absent."""
+    """Whether the answer must hold for the cluster. Otherwise it is what this node knows, even if it is cut off."""
 
 
 class Found(NamedTuple):
@@ -40,6 +40,10 @@ class Found(NamedTuple):
     """Whether other users could not read it at its source, or its version does not say."""
     is_encrypted: bool | None = None
     """Whether a client has encrypted the root. None from a node of 0.10.0."""
+    version: str | None = None
+    """The ID of that version, if the path begins with a name."""
+    is_in_directory: bool = False
+    """Whether the path lies inside a stored directory, which need not have it."""
 
 
 class SmallPin(NamedTuple):

@@ -27,7 +27,6 @@ from p2pfs.ledger.rows import MIN_VERSION, RowKey
 from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
-from p2pfs.pins.encrypted_pins import is_encrypted
 from p2pfs.pins.gateway_verbs import (
     BROWSE,
     FILES_STAMP,
@@ -35,8 +34,8 @@ from p2pfs.pins.gateway_verbs import (
     BrowsedName,
     BrowsedPage,
     BrowseRequest,
-    ExactPin,
     Scan,
+    VersionOf,
 )
 from p2pfs.pins.verbs import ListedPin
 from p2pfs.pins.versions import Versions
@@ -69,10 +68,9 @@ class BrowseHandlers:
         return page
 
     @handles(FIND_PIN, admits_limited=True)
-    def find_pin(self, session: Session, request: ExactPin) -> list[ListedPin]:
+    def find_pin(self, session: Session, request: VersionOf) -> list[ListedPin]:
         """Look one pin up."""
-        name, cid = request
-        pin = self.catalog.run(self.catalog.catalog.record, (cid, name)) if is_utf8(name) else None
+        pin = self.versions.exact(*request)
         if pin is None or (pin.removed and pin.removed_ms < self.versions.grace_start_ms()):
             return []
         return [self.versions.listed(pin, kind=self.versions.local_type(pin))]
@@ -102,7 +100,7 @@ class BrowseHandlers:
             kind = (pin := pins[entry.key]) and self.versions.local_type(pin)
             if pin and entry.versions:
                 listed.append(entry._replace(pin=self.versions.listed(pin, entry.versions, kind)))
-            elif kind != "directory" or is_encrypted(pin):  # otherwise the pin already stands for this subfolder
+            elif kind != "directory" or (pin and pin.is_encrypted):  # otherwise the pin stands for this subfolder
                 listed.append(entry)
         return page._replace(entries=listed)
 

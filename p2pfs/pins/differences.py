@@ -25,6 +25,7 @@ from p2pfs.net.handler_session import Session, handles
 from p2pfs.net.pacing.sending import Chunks
 from p2pfs.pins import delta_verbs
 from p2pfs.pins.delta_verbs import Asked, Described, Missing, Previous, PreviousQuery
+from p2pfs.pins.overlaps import Overlaps
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.resolve_ref import Resolver
 from p2pfs.pins.versions import Versions, checked_name
@@ -50,7 +51,7 @@ class DifferenceHandlers:
     @handles(delta_verbs.PREVIOUS, admits_limited=True)
     def previous(self, session: Session, query: PreviousQuery) -> Previous:
         """Find the version that a store should be compared with. Only a `like` that is not there is an error."""
-        name = query.name.removeprefix(PIN_SCHEME)
+        name, overlaps = query.name.removeprefix(PIN_SCHEME), Overlaps(self.resolver.catalog, self.stripes.fetcher)
         if query.like is not None:
             like = self.resolver.find_plain(query.like)
             cid: CID | None = like.cid
@@ -60,6 +61,9 @@ class DifferenceHandlers:
         else:
             pin = self.versions.newest(checked_name(name))
             cid = None if pin is None else self.resolver.find_to_read(str(pin.cid)).cid
+            if pin is None and (place := overlaps.places_of([name]).get(name)):
+                pin, cid = place.directory, overlaps.entry_at(place)
+                self.reach.follow(pin.cid, [cid] if cid else [])
         storage = self.config().storage
         chunker = query.chunker or (pin and pin.chunker) or query.default_chunker or storage.chunker
         profile(chunker, hash := query.hash or storage.hash)

@@ -1,7 +1,4 @@
-"""Says which pins a client has encrypted, so that no node passes their ciphertext off as the content.
-
-A pin is encrypted if its notes are. That needs no field in its record, and holds for all pins that have notes.
-"""
+"""Says which roots a client has encrypted, so that no node passes their ciphertext off as the content."""
 
 from p2pfs import errors
 from p2pfs.catalog.pin_notes import PinNotes
@@ -13,22 +10,20 @@ from p2pfs.formats.crypt.segments import HEADER_BYTES
 from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.cid import CID
 
-
-def is_encrypted(pin: Pin | None) -> bool:
-    """Return whether there is a pin, and a client has encrypted it."""
-    return pin is not None and pin.notes is not None and notes.are_sealed(pin.notes.data)
+EXAMINED_NAMES = 4
+"""Plain content may have thousands of names. Of ciphertext, only pins from before 0.11 lack the mark."""
 
 
-def pins_of(catalog: ReplicatedCatalog, root: CID) -> list[Pin]:
-    """Return the live pins of a root, or else the encrypted ones in the trash, whose CIDs can still be read."""
-    if live := catalog.run(catalog.catalog.find_cid, root):
-        return live
-    return list(filter(is_encrypted, catalog.run(catalog.catalog.find_removed, cid=root)))
+def encrypted_pin_of(catalog: ReplicatedCatalog, root: CID) -> Pin | None:
+    """Return a pin that marks a root as encrypted: a live one, or else one in the trash, whose CID is still read."""
+    pins = catalog.run(catalog.catalog.some_pins_of, root, EXAMINED_NAMES)
+    pins = pins or catalog.run(catalog.catalog.some_pins_of, root, EXAMINED_NAMES, True)
+    return next((pin for pin in pins if pin.is_encrypted), None)
 
 
 def notes_of_import(catalog: ReplicatedCatalog, reader: Reader, root: CID, type: str) -> PinNotes | None:
     """Return notes for the root of a CAR if it is known to be encrypted. A CAR has none of its own."""
-    if known := next(filter(is_encrypted, pins_of(catalog, root)), None):
+    if known := encrypted_pin_of(catalog, root):
         return known.notes
     if type == "symlink":
         return None

@@ -1,17 +1,18 @@
-"""Finds the version of a pin that a short CID or `NAME@DATE` means."""
+"""Finds the version of a pin that a short CID means, or a name with a date, an age, a tag or an ID."""
 
 import time
 from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from p2pfs import errors, units
+from p2pfs import errors
 from p2pfs.buckets.names import is_utf8
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.version_refs import DatedRef, ShortCid
 from p2pfs.pins.search.version_by_age import date_of_age
+from p2pfs.pins.search.version_by_label import not_repeatable, version_by_label
 
 MAX_CANDIDATES = 10
 """The number of candidates that a refusal lists."""
@@ -25,7 +26,7 @@ class FoundVersion(NamedTuple):
 
     cid: CID
     pin: Pin | None
-    """The pin that a date selected. A short CID, like a whole one, stands for all pins of the content."""
+    """The pin that a name has selected. A short CID, like a whole one, stands for all pins of the content."""
     path: str
 
 
@@ -52,7 +53,8 @@ def find_version(
             raise errors.NotFound(f"{head!r}: no {'removed ' * removed}pin has such a CID{hint}")
     dated = _date_in(catalog, ref) or date_of_age(catalog, ref)
     if dated is None:
-        return None
+        labelled = version_by_label(catalog, ref, is_exact, removed)
+        return labelled and FoundVersion(labelled.pin.cid, labelled.pin, labelled.path)
     pin = _by_date(catalog, dated, is_exact, removed)
     return FoundVersion(pin.cid, pin, dated.path)
 
@@ -95,11 +97,7 @@ def _by_date(catalog: ReplicatedCatalog, ref: DatedRef, is_exact: bool, removed:
             f"{ref.head!r}: no {'removed ' * removed}version is that old; p2pfs-cli ls --versions NAME lists them"
         )
     if is_exact and ref.is_relative:
-        date = units.format_time(pins[0].created)
-        raise errors.UsageError(
-            f"{ref.head!r} would mean another version if this were repeated; it is now {f'{ref.name}@{date}'!r}, so "
-            "give that"
-        )
+        raise not_repeatable(ref.head, pins[0])
     if is_exact and pins[0].created < first_s:
         raise errors.NotFound(
             f"{ref.head!r}: no {'removed ' * removed}version was stored just then; the last one before is\n"
@@ -117,4 +115,4 @@ def _ambiguous(reason: str, pins: list[Pin]) -> errors.UsageError:
 
 def _describe(pin: Pin) -> str:
     date = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(pin.created))
-    return f"  {pin.cid}  {date}  {repr(pin.name[:100]) if pin.name else '(no name)'}"
+    return f"  {pin.cid}  {date}  {repr(f'{pin.name[:100]}@{pin.version_id}') if pin.name else '(no name)'}"

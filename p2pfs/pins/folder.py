@@ -9,16 +9,19 @@ from p2pfs.buckets.folder_scan import MAX_BATCH, PAGE_BYTES, position_after, wal
 from p2pfs.buckets.master_keys.master_keys import MasterKeys
 from p2pfs.buckets.rows import OBJECT, VERSION
 from p2pfs.catalog.anti_entropy import AntiEntropy
+from p2pfs.catalog.freshness import Freshness
+from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
-from p2pfs.config import Config
+from p2pfs.content.fetch_block import Fetcher
 from p2pfs.content.stripes.components import StripeStore
+from p2pfs.formats.ipld.cid import CID
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import MIN_VERSION, Row, RowKey
 from p2pfs.ledger.storage.reader import LedgerReader
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
-from p2pfs.pins.encrypted_pins import is_encrypted
+from p2pfs.pins.overlaps import Overlaps
 from p2pfs.pins.verbs import FolderEntry, FolderPage, FolderRequest
 from p2pfs.protocol import wire
 
@@ -27,12 +30,13 @@ from p2pfs.protocol import wire
 class FolderHandlers:
     """Lists pins and objects for mounts."""
 
-    config: Callable[[], Config]
     anti_entropy: AntiEntropy
+    freshness: Freshness
     raft_node: RaftNode
     objects: Objects
     master_keys: MasterKeys
     stripes: StripeStore
+    fetcher: Fetcher
     catalog: ReplicatedCatalog
 
     @handles(verbs.FOLDER, admits_limited=True)
@@ -46,34 +50,38 @@ class FolderHandlers:
         return FolderPage([it for it in entries if request.bucket or it.is_folder or it.cid], following)
 
     def _pins(self, request: FolderRequest) -> list[FolderEntry]:
-        catalog = self.catalog.catalog
+        catalog, pins = self.catalog.catalog, dict[str, tuple[Pin, CID]]()
 
         def describe(entry: FolderEntry) -> FolderEntry:
             pin = catalog.find_name(entry.name) if entry.name else None  # without one, it only moves the position
             if pin is None:
                 return entry
-            return entry._replace(cid=pin.cid, size=pin.size, created=pin.created, is_encrypted=is_encrypted(pin))
+            pins[pin.name] = pin, pin.cid
+            return entry._replace(cid=pin.cid, size=pin.size, created=pin.created, is_encrypted=pin.is_encrypted)
 
         def read() -> list[FolderEntry]:
             found = _scan(request, lambda start, count: catalog.names_from(start, count, is_removed=False), str)
             return [entry if name is None else describe(entry) for entry, name in found]
 
+        self.freshness.require_current()
         if request.is_lookup:
             self._require_certainty(request.start)
-        return self.catalog.run(read)
+        entries = self.catalog.run(read)
+        refusals = dict(Overlaps(self.catalog, self.fetcher).with_two_contents(pins))
+        return [entry._replace(error=refusals[entry.name]) if entry.name in refusals else entry for entry in entries]
 
     def _require_certainty(self, name: str) -> None:
         """Raise Unavailable if this node knows no such pin or folder, but absent members may."""
-        catalog, quorum = self.catalog.catalog, self.config().cluster.write_quorum
+        catalog = self.catalog.catalog
 
         def is_known() -> bool:
             below = catalog.names_from(f"{name}/", 1, is_removed=False)
             return bool(catalog.find_name(name)) or any(it.startswith(f"{name}/") for it in below)
 
         # Programs probe many names that do not exist, so the others are asked only if there is reason for doubt.
-        if self.anti_entropy.missing_witnesses(quorum) and not self.catalog.run(is_known):
+        if self.freshness.missing_witnesses() and not self.catalog.run(is_known):
             self.anti_entropy.catch_up()
-            self.anti_entropy.require_witnesses(quorum)
+            self.freshness.require_witnesses()
 
     def _objects(self, request: FolderRequest) -> list[FolderEntry]:
         kinds = (OBJECT, VERSION) if request.with_deleted else (OBJECT,)

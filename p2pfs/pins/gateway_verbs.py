@@ -73,22 +73,31 @@ class ExactPin(NamedTuple):
     cid: CID
 
 
+class VersionOf(NamedTuple):
+    """A version of a name by its ID, or the last one with a CID."""
+
+    name: str
+    version: str
+
+
 class RepinRequest(NamedTuple):
-    """Gives a name a new current version, from either `version` or `changes`; or moves its versions `to` another."""
+    """Gives a name a new current version, from either `version` or `changes`."""
 
     name: str
     role: _Role
-    version: CID | None = None
+    version: str | None = None
+    """Its ID, or its CID."""
     changes: list[tuple[str, CID | None]] | None = None
     """Paths in the pinned directory, each with its new content, or None to remove it."""
     base: CID | None = None
     """The root that the current version must still have."""
-    to: str | None = None
-    dry_run: bool = False
+    undoes: bool = False
+    """Whether to undo the removal of `version`, with all that was removed together with it."""
+    author: str = ""
 
 
 class UnpinRequest(NamedTuple):
-    """Pins by name and CID, or with None all versions of the name. Those that are absent are skipped."""
+    """Pins by name and by ID or CID, or with None all versions of the name. Those that are absent are skipped."""
 
     pins: list[tuple[str, str | None]]
     dry_run: bool
@@ -97,7 +106,7 @@ class UnpinRequest(NamedTuple):
 READPLAIN = Streaming("READPLAIN", Range, bytes, NOTHING, Right.READ | Right.LOCAL, MAX_MESSAGE)
 SEND = Streaming("SEND", Range, Progress, Sent, Right.READ | Right.LOCAL, MAX_MESSAGE, takes_descriptor=True)
 BROWSE = Verb("BROWSE page", BrowseRequest, BrowsedPage, _NEEDS, MAX_MESSAGE)
-FIND_PIN = Verb("BROWSE pin", ExactPin, list[ListedPin], _NEEDS, MAX_MESSAGE)
+FIND_PIN = Verb("BROWSE pin", VersionOf, list[ListedPin], _NEEDS, MAX_MESSAGE)
 """Returns the pin if it is live or can be restored."""
 FILES_STAMP = Verb("BROWSE stamp", NOTHING, str, _NEEDS, MAX_MESSAGE)
 """Returns a value that changes with every pin and row."""

@@ -12,10 +12,11 @@ from p2pfs.net.handler_session import Session
 from p2pfs.pins.reach import EVERYWHERE, Followed, LimitedReach
 from p2pfs.pins.resolve_ref import Resolver
 from p2pfs.pins.versions import Versions
+from p2pfs.pins.writing.undo_removal import Restorer
 from p2pfs.protocol.limits import Limit
 from p2pfs.protocol.rights import Right
 
-_COMPONENTS = frozenset(("catalog", "objects", "reach", "resolver", "versions"))
+_COMPONENTS = frozenset(("catalog", "objects", "reach", "resolver", "restorer", "versions"))
 """The attributes that are replaced. A handler that admits limited callers finds names and CIDs only through these."""
 
 
@@ -25,6 +26,7 @@ class Limiter:
 
     resolver: Resolver
     versions: Versions
+    restorer: Restorer
     _followed: Followed = field(default_factory=Followed)
 
     def narrowed[Owner](self, owner: Owner, session: Session, limit: Limit) -> Owner:
@@ -36,8 +38,10 @@ class Limiter:
         reach = EVERYWHERE if Right.READ in limit.rights else LimitedReach(
             limit, catalog, whole.config().storage.gc_grace, self._followed, whole.fetcher.branch, session.name_root
         )
+        versions = replace(self.versions, catalog=catalog)
         views = {
-            "catalog": catalog, "objects": objects, "reach": reach, "versions": replace(self.versions, catalog=catalog),
+            "catalog": catalog, "objects": objects, "reach": reach, "versions": versions,
+            "restorer": replace(self.restorer, catalog=catalog, versions=versions, reach=reach),
             "resolver": replace(whole, catalog=catalog, objects=objects, reach=reach),
         }
         vars(owner := copy.copy(owner)).update({name: views[name] for name in names})

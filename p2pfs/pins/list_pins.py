@@ -3,19 +3,21 @@
 import itertools
 import json
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import chain, pairwise
+from itertools import chain, pairwise, repeat
 from operator import attrgetter
+from typing import Any
 
 from p2pfs import errors
 from p2pfs.base import base64url
 from p2pfs.catalog import pin_versions
 from p2pfs.catalog.anti_entropy import AntiEntropy
+from p2pfs.catalog.freshness import Freshness
+from p2pfs.catalog.history import History
 from p2pfs.catalog.pin_versions import check_pattern
 from p2pfs.catalog.pins import MAX_NAME_BYTES, Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
-from p2pfs.config import Config
 from p2pfs.content.reading.reader import Reader
 from p2pfs.formats.ipld.cid import CID
 from p2pfs.formats.json_records import Count, decode
@@ -25,6 +27,7 @@ from p2pfs.net.server import Session
 from p2pfs.pins import verbs
 from p2pfs.pins.verbs import MAX_PAGE, ByName, ListedPin, PageRequest, PinPage, Version
 from p2pfs.pins.versions import Versions
+from p2pfs.pins.writing.undo_removal import Restorer
 from p2pfs.protocol import wire
 from p2pfs.protocol.limits import Limit
 from p2pfs.transfers.streams import send_rows
@@ -62,11 +65,12 @@ class PageRows(list[ListedPin]):
 class ListHandlers:
     """Lists pins from this node's catalog."""
 
-    config: Callable[[], Config]
     anti_entropy: AntiEntropy
+    freshness: Freshness
     reader: Reader
     catalog: ReplicatedCatalog
     versions: Versions
+    restorer: Restorer
 
     @handles(verbs.PAGE, admits_limited=True)
     def page(self, session: Session, request: PageRequest) -> PinPage:
@@ -80,21 +84,25 @@ class ListHandlers:
             names = self.catalog.run(self.catalog.catalog.names_with_prefix, request.begins, request.limit)
             return PinPage(names=tuple(truncate_names(names)))
         rows = PageRows(request.limit)
+        if request.newest or (request.name is not None and not request.removed):
+            self.freshness.require_current()
         if request.removed and request.ref is not None:
-            last = self._fill(rows, self._to_restore(request.ref, after, session.limit))
+            last = self._fill(rows, list(self._to_restore(request.ref, after, session.limit))[: request.limit + 1])
         elif request.name is None and (request.newest or request.removed or request.pattern is not None):
             last = self._scan(rows, request, after)
         else:
-            last = self._fill(rows, self._unfiltered(request, after))
-        return PinPage(tuple(rows), _encode_cursor(last) if last else None)
+            last = self._fill(rows, self._unfiltered(request, after), shows_forks=request.name is not None)
+        is_by_removal = request.removed and request.name is None and request.ref is None
+        return PinPage(tuple(rows), last and _encode_cursor(last, last.stamp if is_by_removal else last.position))
 
-    def _fill(self, rows: PageRows, pins: Iterable[Pin]) -> Pin | None:
+    def _fill(self, rows: PageRows, pins: list[Pin], shows_forks: bool = False) -> Pin | None:
         """Add the first pins to a page, and return its last pin if more follow."""
         last = None
-        for pin in pins:
+        for pin, is_forked in zip(pins, self.versions.forked(pins) if shows_forks else repeat(False), strict=False):
             if rows.is_full:
                 return last
-            rows.add(self.versions.listed(last := pin))
+            rows.add(self.versions.listed(pin)._replace(is_forked=is_forked))
+            last = pin
         return None
 
     def _unfiltered(self, request: PageRequest, after: Pin | None) -> list[Pin]:
@@ -104,11 +112,11 @@ class ListHandlers:
             return run(catalog.pins, after, count)
         if not request.removed:
             return run(catalog.named, request.name, after, count)
-        return run(catalog.removed_since, self.versions.grace_start_ms(), after, count, request.name)
+        return run(catalog.named_in_trash, request.name, self.versions.grace_start_ms(), after, count)
 
     def _to_restore(self, ref: str, after: Pin | None, limit: Limit) -> Iterator[Pin]:
         """Yield what RESTORE would bring back: nothing if the REF is pinned and has no removed version."""
-        for pin in limit.writable(self.versions.find_to_restore(ref), attrgetter("name")):
+        for pin in limit.writable(self.restorer.find(ref), attrgetter("name")):
             if pin.removed and (after is None or _sort_key(pin) > _sort_key(after)):
                 yield pin
 
@@ -143,10 +151,11 @@ class ListHandlers:
     def list_versions(self, session: Session, request: ByName) -> None:
         """List the pins of a name, each with the blocks it shares with the previous version."""
         name, catalog = request.name.removeprefix(PIN_SCHEME), self.catalog
+        self.freshness.require_current()
         if catalog.run(catalog.catalog.find_name, name) is None:
             self.anti_entropy.catch_up()  # it may have just been stored on another node
             if catalog.run(catalog.catalog.find_name, name) is None:
-                self.anti_entropy.require_witnesses(self.config().cluster.write_quorum)
+                self.freshness.require_witnesses()
                 raise errors.NotFound(f"no pin is called {name[:200]!r}")
 
         def rows() -> Iterator[Version]:
@@ -157,7 +166,8 @@ class ListHandlers:
                 cached, count, size = self._shared_blocks(blocks, previous)
                 it = self.versions.listed(pin)
                 yield Version(
-                    it.cid, name, it.size, it.sha256, it.replicas, it.blocks, it.created, count, size, it.coding
+                    it.cid, name, it.size, it.sha256, it.replicas, it.blocks, it.created, count, size, it.coding,
+                    it.version, it.author, it.tags,
                 )
 
         send_rows(session, rows())
@@ -188,21 +198,23 @@ def truncate_names(names: list[str]) -> list[str]:
     return list(dict.fromkeys([*names[: sum(size <= budget for size in sizes)], *names[-1:]]))
 
 
-def _sort_key(pin: Pin) -> tuple[int, bytes, str]:
+def _sort_key(pin: Pin) -> tuple[int, bytes, str, int]:
     """Return the sort key that lists the newest pin first."""
-    return -pin.stamp, pin.cid.encode(), pin.name
+    return -pin.position, pin.cid.encode(), pin.name, pin.serial
 
 
-def _encode_cursor(pin: Pin) -> str:
-    """Encode a cursor that continues the listing after this pin."""
-    return base64url.encode(json.dumps([pin.stamp, str(pin.cid), pin.name]).encode())
+def _encode_cursor(pin: Pin, order: int) -> str:
+    """Encode a cursor that continues a listing after this pin. `order` is the value by which that is sorted."""
+    serial = [pin.serial] if pin.serial else []
+    return base64url.encode(json.dumps([order, str(pin.cid), pin.name, *serial]).encode())
 
 
 def _decode_cursor(text: str) -> Pin:
     """Decode a cursor from `_encode_cursor` into a pin with only the fields that queries use. Raises UsageError."""
     try:
-        stamp, cid, name = decode(tuple[Count, CID, str], json.loads(base64url.decode(text)))
+        fields = decode(list[Any], json.loads(base64url.decode(text)))
+        order, cid, name, serial = decode(tuple[Count, CID, str, Count], fields if len(fields) > 3 else [*fields, 0])
         name.encode("utf-8")
-        return Pin(cid, name, 0, None, 0, 0, 0, stamp, "")
+        return Pin(cid, name, 0, None, 0, 0, 0, order, "", history=History(serial, order, order, 0))
     except (ValueError, RecursionError, errors.ProtocolError):
         raise errors.UsageError("after must be the `next` value of the previous page") from None

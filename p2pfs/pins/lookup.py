@@ -2,26 +2,28 @@
 
 import contextlib
 import functools
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2pfs import errors
 from p2pfs.buckets.names import is_utf8
 from p2pfs.catalog.anti_entropy import AntiEntropy
+from p2pfs.catalog.freshness import Freshness
 from p2pfs.catalog.pins import MAX_NAME_BYTES, Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
-from p2pfs.config import Config
 from p2pfs.content.reading.reader import Reader
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.formats.ipld import dag
-from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.ipld.branch import fetch, is_plain
+from p2pfs.formats.ipld.cid import CID, begins_with_cid
 from p2pfs.formats.source_notes import SourceNotes, covers
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins.batch_verbs import LOOKUP, Found, Paths
-from p2pfs.pins.encrypted_pins import is_encrypted, pins_of
+from p2pfs.pins.encrypted_pins import encrypted_pin_of
 from p2pfs.pins.find_version import find_version
+from p2pfs.pins.overlaps import Overlaps
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.transfers.streams import send_rows
 
@@ -40,8 +42,8 @@ class _Start(NamedTuple):
 class LookupHandlers:
     """Looks paths up for file systems."""
 
-    config: Callable[[], Config]
     anti_entropy: AntiEntropy
+    freshness: Freshness
     stripes: StripeStore
     reader: Reader
     catalog: ReplicatedCatalog
@@ -50,20 +52,36 @@ class LookupHandlers:
     @handles(LOOKUP, admits_limited=True)
     def lookup(self, session: Session, request: Paths) -> None:
         """Send a row for each path."""
-        found = dict(self._find(request.paths, is_synced=False))
+        if not request.is_certain:
+            self.freshness.catch_up()
+        elif not all(map(begins_with_cid, request.paths)):
+            self.freshness.require_current()
+        starts = dict(zip(request.paths, self.catalog.run(self._starts, request.paths), strict=True))
+        found = dict(self._find(starts, is_synced=False))
         absent = [path for path, it in found.items() if not (it.cid or it.is_folder)]
         if absent and request.is_certain:
             self.anti_entropy.catch_up()
         if absent and (request.is_certain or any("@" in it for it in absent)):
-            found.update(self._find(absent, is_synced=True))
+            starts.update(zip(absent, self.catalog.run(self._starts, absent), strict=True))
+            found.update(self._find({path: starts[path] for path in absent}, is_synced=True))
         if request.is_certain and not all(it.cid or it.is_folder for it in found.values()):
-            self.anti_entropy.require_witnesses(self.config().cluster.write_quorum)
+            self.freshness.require_witnesses()
+        if request.is_certain:
+            self._require_one_content(starts, found)
         send_rows(session, (found[it] for it in request.paths))
 
-    def _find(self, paths: list[str], is_synced: bool) -> Iterator[tuple[str, Found]]:
+    def _require_one_content(self, starts: dict[str, _Start], found: dict[str, Found]) -> None:
+        nested = {}
+        for path, start in starts.items():
+            if start.is_name and start.pin and "/" in start.pin.name and (cid := found[path].cid):
+                nested[path] = start.pin, cid
+        if nested:
+            Overlaps(self.catalog, self.stripes.fetcher).require_one_content(nested)
+
+    def _find(self, starts: dict[str, _Start], is_synced: bool) -> Iterator[tuple[str, Found]]:
         """A date counts only if `is_synced`, since another member may know a version that is closer to it."""
         finder = dag.PathFinder(self._branch)
-        for path, start in zip(paths, self.catalog.run(self._starts, paths), strict=True):
+        for path, start in starts.items():
             found = self._follow(finder, start)
             if is_synced and not (found.cid or found.is_folder):
                 with contextlib.suppress(errors.NotFound):
@@ -79,7 +97,8 @@ class LookupHandlers:
         def start(path: str) -> _Start:
             head, _, inside = path.partition("/")
             with contextlib.suppress(errors.BadCid):
-                return _Start(False, cid := CID.parse(head), next(iter(catalog.find_cid(cid)), None), inside)
+                cid = CID.parse(head)
+                return _Start(False, cid, next(iter(catalog.some_pins_of(cid, 1)), None), inside)
             below = catalog.names_from(f"{path}/", 1, is_removed=False) if is_utf8(path) else []
             is_folder, name = any(it.startswith(f"{path}/") for it in below), path
             if len(name) > MAX_NAME_BYTES:
@@ -94,8 +113,8 @@ class LookupHandlers:
 
     def _follow(self, finder: dag.PathFinder, start: _Start) -> Found:
         is_folder, root, pin, inside, is_name = start
-        pins = pins_of(self.catalog, root) if pin is None and root is not None else [pin]
-        found = Found(is_folder, root, inside, is_name, is_encrypted=any(map(is_encrypted, pins)))
+        marking = pin or (root and encrypted_pin_of(self.catalog, root))
+        found = Found(is_folder, root, inside, is_name, is_encrypted=bool(marking and marking.is_encrypted))
         if root is None or (pin is None and not self.reach.readable([root])):
             return found
         self.stripes.loader.reads.note_read(root)
@@ -103,6 +122,8 @@ class LookupHandlers:
             return found
         cid, size = root, None
         if inside:
+            is_directory = not is_plain(root) and dag.kind(root, fetch(self._branch, root)) == "directory"
+            found = found._replace(is_in_directory=is_directory)
             try:
                 trail, tsize = finder.resolve(root, inside.encode("utf-8", "surrogateescape").split(b"/"))
             except errors.NotFound:
@@ -113,7 +134,8 @@ class LookupHandlers:
             size = pin.size
         kind, size = self.reader.entry(cid)[:2] if size is None else ("file", size)
         return found._replace(
-            cid=cid, type=kind, size=size or 0, created=pin and pin.created, is_private=_is_private(pin, inside)
+            cid=cid, type=kind, size=size or 0, created=pin and pin.created, is_private=_is_private(pin, inside),
+            version=pin.version_id if pin and is_name else None,
         )
 
     def _exists(self, cid: CID) -> bool:

@@ -13,6 +13,7 @@ from p2pfs.buckets.encryption import is_managed
 from p2pfs.buckets.names import SCHEME, is_bucket_name, split_name, split_version
 from p2pfs.buckets.rows import Object, object_of
 from p2pfs.catalog.anti_entropy import AntiEntropy
+from p2pfs.catalog.freshness import Freshness
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.config import Config
@@ -24,8 +25,9 @@ from p2pfs.formats.redundancy import Coding
 from p2pfs.formats.version_refs import PIN_SCHEME, ShortCid
 from p2pfs.ledger.rows import Row, RowKey
 from p2pfs.net.handler_session import Handler, Session
-from p2pfs.pins.encrypted_pins import is_encrypted, pins_of
+from p2pfs.pins.encrypted_pins import encrypted_pin_of
 from p2pfs.pins.find_version import find_version
+from p2pfs.pins.overlaps import Overlaps
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.protocol.wire import Line
 from p2pfs.repair import trash
@@ -48,11 +50,13 @@ class ResolvedRef(NamedTuple):
     coding: Coding | None = None
     """How that object is erasure-coded."""
     is_dated: bool = False
-    """Whether a date selected `pin`, so that other pins of the same content are not meant."""
+    """Whether a date, a tag or an ID selected `pin`, so that other pins of the same content are not meant."""
     encrypted: Object | None = None
     """The object, if `cid` is ciphertext."""
     is_private: bool = False
     """Whether the object was stored from a private file."""
+    root_pin: Pin | None = None
+    """The version that a name in the REF has selected, even if a path follows."""
 
 
 class RefProtection(NamedTuple):
@@ -72,6 +76,7 @@ class Resolver:
     config: Callable[[], Config]
     catalog: ReplicatedCatalog
     anti_entropy: AntiEntropy
+    freshness: Freshness
     objects: Objects
     fetcher: Fetcher
     stripes: StripeStore
@@ -108,22 +113,22 @@ class Resolver:
         """Return whether a REF has led to or into a pin that a client has encrypted."""
         if resolved.row_key is not None:
             return False
-        if resolved.pin is not None:
-            return is_encrypted(resolved.pin)
-        return any(map(is_encrypted, pins_of(self.catalog, resolved.trail[0])))
+        if resolved.root_pin is not None:
+            return resolved.root_pin.is_encrypted
+        return encrypted_pin_of(self.catalog, resolved.trail[0]) is not None
 
     def refuse_encrypted_name(self, ref: str, resolved: ResolvedRef) -> None:
-        """Raise Encrypted for such a pin, unless the REF is a hash: the readers of links get their ciphertext so."""
-        is_hash = begins_with_cid(ref.removeprefix(PIN_SCHEME)) or ref.startswith("sha256:")
+        """Raise Encrypted for such a pin, unless the REF is a bare hash, by which a link is read."""
+        is_hash = begins_with_cid(ref) or ref.startswith("sha256:")
         if not is_hash and self.is_encrypted_pin(resolved):
             raise errors.Encrypted.by_client(ref)
 
     def protection_of(self, resolved: ResolvedRef, root_pins: Sequence[Pin]) -> RefProtection:
         """Combine the policies of a REF, of the other pins of its CID, and of the root that its path starts at."""
         catalog, default = self.catalog, self.config().cluster.replicas
-        pins = [*filter(None, [resolved.pin]), *root_pins]
+        pins = [*filter(None, [resolved.pin or resolved.root_pin]), *root_pins]
         if resolved.path:
-            pins += catalog.run(catalog.catalog.find_cid, resolved.trail[0])
+            pins += catalog.run(catalog.catalog.some_pins_of, resolved.trail[0])
         policies = [(pin.replicas, pin.coding) for pin in pins]
         if resolved.row_key is not None:
             policies.insert(0, (resolved.coding.policy.replicas if resolved.coding else default, resolved.coding))
@@ -139,7 +144,9 @@ class Resolver:
         `p2pfs://NAME` is never an object. Without a scheme, a name that is both raises UsageError.
 
         Syncs with the other members before reporting that a name does not exist, or reading it as a short CID or a
-        date. Raises Unavailable if the absent ones may know the name. `is_exact` is as for `find_version`.
+        date. Raises Unavailable if the absent ones may know the name, or a newer version of it.
+
+        `is_exact` is for a removal: see `find_version`. That takes the name as this node has seen it.
         """
         if ref.startswith(SCHEME):
             name, id = split_version(ref)
@@ -151,6 +158,29 @@ class Resolver:
             if row is None and id is not None:
                 raise errors.NotFound(f"{ref!r}: there is no such version; p2pfs-cli ls --versions lists them")
             return _from_object(ref, row)
+        path = ref.removeprefix(PIN_SCHEME)
+        if begins_with_cid(path) or path.startswith("sha256:"):
+            return self._find_as_known(ref, is_exact)
+        if is_exact:
+            self.freshness.catch_up()
+            return self._find_as_known(ref, is_exact)
+        resolved = self._find_newest(ref)
+        if (pin := resolved.root_pin) and "/" in pin.name and f"{path}/".startswith(f"{pin.name}/"):
+            Overlaps(self.catalog, self.fetcher).require_one_content({path.rstrip("/"): (pin, resolved.cid)})
+        return resolved
+
+    def _find_newest(self, ref: str) -> ResolvedRef:
+        """A node that may have missed a store still finds objects and short CIDs."""
+        try:
+            self.freshness.require_current()
+        except errors.Unavailable:
+            with contextlib.suppress(errors.NotFound):
+                if (resolved := self._find_as_known(ref, False)).root_pin is None:
+                    return resolved
+            raise
+        return self._find_as_known(ref, False)
+
+    def _find_as_known(self, ref: str, is_exact: bool) -> ResolvedRef:
         may_be_object, ref = not ref.startswith(PIN_SCHEME), ref.removeprefix(PIN_SCHEME)
         try:
             resolved = self._resolve(ref)
@@ -167,7 +197,7 @@ class Resolver:
         try:
             return self._find_after_sync(ref, is_exact, may_be_object)
         except errors.NotFound:  # even a path that is not there may be in a version that only absent members know
-            self.anti_entropy.require_witnesses(self.config().cluster.write_quorum)
+            self.freshness.require_witnesses()
             raise
 
     def _resolve(self, ref: str) -> ResolvedRef:
@@ -185,14 +215,14 @@ class Resolver:
             raise
 
     def version(self, ref: str, is_exact: bool = False) -> ResolvedRef | None:
-        """Resolve a short CID or `NAME@DATE`, and a path after it. Returns None and raises as `find_version` does."""
+        """Resolve a short CID or `NAME@...`, and a path after it. Returns None and raises as `find_version` does."""
         head = ref.partition("/")[0]
         if ShortCid.parse(head) and self.objects.has_bucket(head):
             return None
         found = find_version(self.catalog, ref, is_exact=is_exact)
         if found is None:
             return None
-        resolved = _follow(self.fetcher, self.reach, found.cid, found.path.split("/"))
+        resolved = _follow(self.fetcher, self.reach, found.cid, found.path.split("/"))._replace(root_pin=found.pin)
         return resolved if resolved.path else resolved._replace(pin=found.pin, is_dated=found.pin is not None)
 
     def pin_without_bucket(self, ref: str, error: errors.P2pfsError) -> ResolvedRef:
@@ -273,10 +303,10 @@ def resolve(
     except errors.BadCid as error:
         named = replicated_catalog.run(replicated_catalog.catalog.find_name, ref)
         if named:
-            return ResolvedRef(named.cid, named, (), (named.cid,))
-        cid, rest = _by_name_and_path(ref, replicated_catalog, grace_s, error)
-    else:
-        reach.require(cid)
+            return ResolvedRef(named.cid, named, (), (named.cid,), root_pin=named)
+        named, rest = _by_name_and_path(ref, replicated_catalog, grace_s, error)
+        return _follow(fetcher, reach, named.cid, rest)._replace(root_pin=named)
+    reach.require(cid)
     return _follow(fetcher, reach, cid, rest)
 
 
@@ -289,13 +319,13 @@ def _follow(fetcher: Fetcher, reach: Reach, cid: CID, parts: list[str]) -> Resol
 
 def _by_name_and_path(
     ref: str, replicated_catalog: ReplicatedCatalog, grace_s: float, error: errors.BadCid
-) -> tuple[CID, list[str]]:
+) -> tuple[Pin, list[str]]:
     # Names may contain slashes, so the longest pinned name wins.
     parts = ref.split("/")
     for count in range(len(parts) - 1, 0, -1):
         pin = replicated_catalog.run(replicated_catalog.catalog.find_name, "/".join(parts[:count]))
         if pin:
-            return pin.cid, parts[count:]
+            return pin, parts[count:]
     if hint := _restore_hint(parts, replicated_catalog, grace_s):
         raise errors.NotFound(f"{ref!r}: no pin has this name any more; {hint}")
     if len(parts[0]) >= _MIN_CID_CHARS and parts[0].isalnum():  # probably a CID with a typing error

@@ -34,6 +34,8 @@ from p2pfs.net.handler_session import Session, handles
 from p2pfs.pins import verbs
 from p2pfs.pins.verbs import Snapshot, StoreOptions
 from p2pfs.pins.versions import Versions
+from p2pfs.pins.writing.caller import Caller
+from p2pfs.pins.writing.version_writer import VersionWriter
 from p2pfs.transfers.records import ingest_progress
 
 DATE_FORMAT = "%Y-%m-%dT%H%M%SZ"
@@ -54,6 +56,7 @@ class Snapshots:
     catalog: ReplicatedCatalog
     policies: Policies
     versions: Versions
+    writer: VersionWriter
 
     @handles(verbs.SNAPSHOT)
     def snapshot(self, session: Session, request: ByBucket) -> Snapshot:
@@ -82,11 +85,11 @@ class Snapshots:
             if ingest.coding is not None:
                 self.stripes.here.record_parity()
             upload.finish()
-            pin = self.versions.new_pin(
+            pin = self.versions.draft(
                 root._replace(size=builder.size), builder.blocks + ingest.blocks, StoreOptions(name), None,
                 PinNotes.unscanned(builder.private.paths),
             )
-            self.versions.commit_pins(upload, [pin], session.peer.rights, borrows=True)
+            self.writer.add(upload, Caller.of(session, self.uploads.cluster.name), [pin], borrows=True)
             try:
                 builder.confirm_replaced(policy.replicas)
             # The pin stays: it may be all that keeps other objects.

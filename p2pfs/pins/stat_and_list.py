@@ -20,12 +20,11 @@ from p2pfs.formats.ipld import dag
 from p2pfs.formats.ipld.branch import BlockLoader
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.directory import DirEntry
-from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.local.gitignore import decode_path
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
-from p2pfs.pins.encrypted_pins import pins_of
+from p2pfs.pins.encrypted_pins import encrypted_pin_of
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.resolve_ref import ResolvedRef, Resolver, ambiguous
 from p2pfs.pins.verbs import ByRef, Entry, Notes, Resolved, Stat
@@ -33,6 +32,7 @@ from p2pfs.protocol import wire
 from p2pfs.transfers.streams import send_rows
 
 MAX_NOTES = 64
+MAX_SCANNED_NOTES = 1000
 
 
 @dataclass
@@ -126,8 +126,11 @@ class StatHandlers:
         kind, size, mode, mtime = self.reader.entry(cid)
         self._name_root(resolved)
         blocks, stored_bytes = self.reader.totals(cid)
-        pins = self.catalog.run(self.catalog.catalog.find_cid, cid)
-        names = [pin.name for pin in pins]
+        pins = self.catalog.run(self.catalog.catalog.some_pins_of, cid)
+        version = resolved.root_pin
+        if version is not None and not resolved.path:
+            pins = [version, *(pin for pin in pins if pin.name != version.name)]
+        names = [pin.name for pin in sorted(pins, key=lambda pin: -pin.position)]
         if resolved.row_key is not None:
             names.append(f"{SCHEME}{resolved.row_key.bucket}/{resolved.row_key.key}")
         entries, total_size = None, size
@@ -142,23 +145,29 @@ class StatHandlers:
             sha256=next((pin.sha256 for pin in pins if pin.sha256), None), pins=names, total_size=total_size,
             created=next((pin.created for pin in pins if pin.created), None),
             expires=None if math.isinf(expires_ms) else expires_ms / 1000, mode=mode, mtime=mtime,
-            coding=str(coding) if coding else None,
+            coding=str(coding) if coding else None, version=version and version.version_id,
+            author=(version and version.author) or None, tags=version.tags if version else (),
         )
 
     @handles(verbs.NOTES, admits_limited=True)
     def notes(self, session: Session, request: ByRef) -> Notes:
         """Return the notes of an object, or of the pins that a REF may mean, or none if one of them lacks them."""
         resolved = self.resolver.find(request.ref)
-        found = self._notes_of(request.ref.removeprefix(PIN_SCHEME), resolved)
+        found = self._notes_of(resolved)
         notes = [] if None in found or len(found) > MAX_NOTES else sorted(map(str, found))
         return Notes(resolved.cid, [decode_path(it) for it in resolved.path], notes)
 
-    def _notes_of(self, ref: str, resolved: ResolvedRef) -> set[PinNotes | None]:
+    def _notes_of(self, resolved: ResolvedRef) -> set[PinNotes | None]:
         if resolved.row_key:
             return {PinNotes.unscanned(("",) if resolved.is_private else ())}
-        pins = pins_of(self.catalog, (resolved.trail or [resolved.cid])[0])
-        named = [pin for pin in pins if pin.name and f"{ref}/".startswith((f"{pin.name}/", f"{pin.name}@"))]
-        return {pin.notes for pin in named or pins}
+        if resolved.root_pin is not None:
+            return {resolved.root_pin.notes}
+        root = (resolved.trail or [resolved.cid])[0]
+        pins = self.catalog.run(self.catalog.catalog.pins_with_notes, root, MAX_SCANNED_NOTES)
+        if not pins and (removed := encrypted_pin_of(self.catalog, root)):
+            return {removed.notes}
+        notes = {pin.notes and pin.notes._replace(sequence=0) for pin in pins}
+        return notes if len(pins) < MAX_SCANNED_NOTES else {None}
 
 
 # --- the size of a tree --------------------------------------------------------------------------------

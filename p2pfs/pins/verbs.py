@@ -50,6 +50,11 @@ class StoreOptions(NamedTuple):
     """Whether a NOTES record follows the root."""
     reports_links: bool = False
     """Whether the client wants the link of each file that it sends, to remember it."""
+    tags: tuple[str, ...] = ()
+    if_version: str | None = None
+    append: bool = False
+    author: str = ""
+    """The end user for whom a gateway acts."""
 
 
 class Receipt(NamedTuple):
@@ -69,6 +74,9 @@ class Receipt(NamedTuple):
     coding: str | None = None
     survives: Survival | None = None
     reused_bytes: int = 0
+    version: str | None = None
+    is_unchanged: bool = False
+    directory: str | None = None
 
 
 class ImportedRoot(NamedTuple):
@@ -223,11 +231,11 @@ class Stat(NamedTuple):
     """Target of a symbolic link."""
     sha256: str | None
     pins: list[str]
-    """Names under which exactly this root is pinned, newest first."""
+    """Up to a hundred names under which exactly this root is pinned, newest first."""
     total_size: int | None = None
     """Size in bytes of the file, or of all files below the directory."""
     created: float | None = None
-    """When it was last pinned, as Unix time in seconds."""
+    """When the version was stored, or for a CID its newest pin, as Unix time in seconds."""
     expires: float | None = None
     """When its last pin is removed automatically. None if it never expires."""
     mode: int | None = None
@@ -240,6 +248,10 @@ class Stat(NamedTuple):
 
     For what a client has encrypted, what opens it: `link`, `key-file` or `passphrase`; `client` if that is not known.
     """
+    version: str | None = None
+    """The ID of the version that the REF has selected by a name. It and the next two are as in `Listed`."""
+    author: str | None = None
+    tags: tuple[str, ...] = ()
 
 
 class Resolved(NamedTuple):
@@ -308,6 +320,11 @@ class ListedPin(NamedTuple):
     versions: int | None = None
     type: str | None = None
     encrypted: bool = False
+    version: str | None = None
+    author: str | None = None
+    tags: tuple[str, ...] = ()
+    confirmed: float | None = None
+    is_forked: bool = False
 
 
 class PageRequest(NamedTuple):
@@ -344,7 +361,7 @@ class ByName(NamedTuple):
 
 
 class Version(NamedTuple):
-    """One of the roots pinned under a name."""
+    """One version of a name. The last three fields are as in `Listed`."""
 
     cid: CID
     name: str
@@ -358,6 +375,9 @@ class Version(NamedTuple):
     shared_bytes: int | None
     coding: str | None = None
     """With parity, `K+M[,MAP][,pending]`, as in `Stored`."""
+    version: str | None = None
+    author: str | None = None
+    tags: tuple[str, ...] = ()
 
 
 class FolderRequest(NamedTuple):
@@ -390,7 +410,7 @@ class FolderEntry(NamedTuple):
     content: WireContent | None = None
     """What OBJECTKEY would return."""
     error: str = ""
-    """Why an encrypted object's key is unavailable."""
+    """Why an encrypted object's key is unavailable, or that a pin's path has another content too."""
 
     @classmethod
     def of(cls, listed: ListedObject) -> FolderEntry:
@@ -407,6 +427,17 @@ class FolderPage(NamedTuple):
     """The `start` of the next page, or null. A page before the last may be short or empty."""
 
 
+class Overlap(NamedTuple):
+    """A stored directory, and the first of the names that lie inside it."""
+
+    directory: str
+    name: str
+    advice: str
+    """The command that resolves it."""
+
+
+OVERLAPS = Streaming("OVERLAPS", NOTHING, Tick, list[Overlap], Right.READ)
+"""Returns the first few."""
 PINS = Streaming("PINS", NOTHING, ListedPin, NOTHING, Right.READ)
 PAGE = Verb("PAGE", PageRequest, PinPage, Right.READ, MAX_MESSAGE)
 VERSIONS = Streaming("VERSIONS", ByName, Version, NOTHING, Right.READ)
@@ -422,12 +453,14 @@ class RemoveRequest(NamedTuple):
     keep_last: int = 0
     """Keep this many of the newest versions of a name."""
     older_than_s: Annotated[float, between(0, math.inf)] = 0
-    """Remove only versions older than this."""
+    """Remove only versions that were last stored longer ago than this."""
     dry_run: bool = False
     patterns: bool = False
     """Treat `ref` as a glob pattern if no pin has exactly that name."""
     recursive: bool = False
     """Remove `ref` with all names, or all objects, in the folder that it is."""
+    if_version: str | None = None
+    """Remove nothing unless `ref` is a name whose newest version has this ID."""
 
 
 class Removed(NamedTuple):
@@ -463,6 +496,26 @@ class Repinned(NamedTuple):
     restored: list[Restored]
 
 
+class RenameRequest(NamedTuple):
+    """Moves all versions of a name to another, or with final slashes those of each name in a folder."""
+
+    name: str
+    to: str
+    replaces: bool = False
+    """Whether the new name may exist. Its own versions then become the earlier ones."""
+    is_exact: bool = False
+    """Whether both are names as they stand, and never folders."""
+    dry_run: bool = False
+
+
+class Renamed(NamedTuple):
+    """The response to RENAME."""
+
+    names: int
+    versions: int
+
+
+RENAME = Streaming("RENAME", RenameRequest, Tick, Renamed, Right.ADMINISTER, MAX_MESSAGE)
 UNPIN = Verb("UNPIN", ByRef, Unpinned, Right.ADMINISTER)
 REMOVE = Streaming("REMOVE", RemoveRequest, Removed, NOTHING, Right.ADMINISTER, MAX_MESSAGE)
 RESTORE = Streaming("RESTORE", ByRef, Progress, Repinned, Right.STORE)

@@ -20,8 +20,8 @@ def start_ms(catalog: ReplicatedCatalog, grace_s: float) -> int:
 
 
 def restorable_until(catalog: ReplicatedCatalog, name: str, grace_s: float) -> float | None:
-    """Return the Unix time until which `restore` can bring back a version of the name, or None if it cannot."""
-    last = catalog.run(catalog.catalog.removed_since, start_ms(catalog, grace_s), None, 1, name)
+    """Return the Unix time until which `restore` can bring back the last version of a name, or None if it cannot."""
+    last = catalog.run(catalog.catalog.named_in_trash, name, start_ms(catalog, grace_s), None, 1)
     return last[0].removed_ms / 1000 + grace_s if name and last else None
 
 

@@ -16,7 +16,8 @@ PIN_GROUPS = tuple(f"{number:02x}" for number in range(PARTITIONS))
 def pin_row(pin: Pin) -> Row:
     """Present a catalog record as a row, with its stamp as the sequence number."""
     fields = {name: it for name, it in pin.to_wire().items() if name not in ("name", "removed", "replicas", "coding")}
-    row_key = RowKey(PIN, PIN_GROUPS[partition_of(pin.key)], pin.name, distinct(pin.cid))
+    version = distinct(pin.cid, pin.serial) if pin.serial else distinct(pin.cid)
+    row_key = RowKey(PIN, PIN_GROUPS[partition_of(pin.key)], pin.name, version)
     return Row(row_key, pin.stamp, None if pin.removed else dump_value(fields))
 
 

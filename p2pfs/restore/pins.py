@@ -5,10 +5,12 @@ import contextlib
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 
 from p2pfs import errors
 from p2pfs.buckets.redundancy_policies import Policies
 from p2pfs.catalog import pin_versions
+from p2pfs.catalog.history import NO_VERSION
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.cluster_view import Cluster
@@ -16,7 +18,7 @@ from p2pfs.config import Config
 from p2pfs.content.progress import Work, report_progress
 from p2pfs.formats.redundancy import Coding, Redundancy
 from p2pfs.net.handler_session import Session
-from p2pfs.pins.versions import MAX_CLOCK_SKEW_S, Versions
+from p2pfs.pins.versions import Versions
 from p2pfs.protocol.verbs import Progress
 from p2pfs.restore.content import ContentRestorer
 from p2pfs.restore.ledger_merge import DISCARDED, MISSING, RESTORED, SKIPPED, UNCHANGED
@@ -65,11 +67,13 @@ class PinRestorer:
             except errors.Malformed as error:
                 item.outcome, item.reason = SKIPPED, str(error)
                 continue
-            if (own := catalog.run(catalog.catalog.record, pin.key)) and not own.removed:
-                theirs = own.born(*pin.birth)._replace(stamp=pin.stamp)
-                if own.birth >= theirs.birth:  # otherwise the same content was stored again, which moves it up
-                    item.outcome = UNCHANGED
-                pins.append((item, theirs))
+            own = catalog.run(catalog.catalog.record, pin.key)
+            if own and not own.removed and pin.name and not pin.serial and own.birth < pin.birth:
+                pin = pin.with_history(serial=pin.position)  # before 0.11, going back to earlier content moved its date
+                own = catalog.run(catalog.catalog.record, pin.key)
+            if own and not own.removed:
+                item.outcome = UNCHANGED
+                pins.append((item, own))
             elif pin.removed:
                 item.outcome, item.reason = DISCARDED, "it has expired"
             else:
@@ -89,23 +93,27 @@ class PinRestorer:
         return ((policy, list(batch)) for (policy, _), batch in itertools.groupby(pins, group))
 
     def _to_publish(self, name: str, entries: list[tuple[RestoreItem, Pin]]) -> Iterable[Pin]:
-        """A record is published with a new stamp, so the later versions of its name follow it, to stay later."""
-        restored = {pin.key: pin for item, pin in entries if item.outcome == RESTORED}
+        """Return the versions that this cluster lacks, each at its place among those that it has."""
+        restored = [pin for item, pin in entries if item.outcome == RESTORED]
         if not (name and restored):
-            return restored.values()
-        live = {it.key: it for it in pin_versions.live(self.catalog, name)}
-        # The backup knows the order of its versions, except of one that has been stored here again.
-        ours = {pin.key: pin for _, pin in entries if live.get(pin.key, pin).birth <= pin.birth}
-        others = collections.deque(it for it in reversed(live.values()) if it.key not in ours)
-        ordered = []
-        for pin in reversed(ours.values()):
-            while others and _is_earlier(others[0], pin):
-                ordered.append(others.popleft())
-            ordered.append(pin)
-        return itertools.dropwhile(lambda it: it.key not in restored, [*ordered, *others])
+            return restored
+        return pin_versions.placed_by_birth(restored, pin_versions.live(self.catalog, name))
+
+    def publish_as_newest(self, pins: Sequence[Pin]) -> None:
+        """Like `publish`, for versions that come oldest first. What their names have here becomes earlier than them."""
+        lifted = []
+        for name, group in itertools.groupby(pins, attrgetter("name")):
+            versions = list(group)
+            arriving = {pin.key for pin in versions}
+            own = (pin for pin in pin_versions.live(self.catalog, name) if pin.key not in arriving)
+            position = next((pin.position for pin in own), NO_VERSION) if name else NO_VERSION
+            for pin in versions:
+                position = max(pin.position, position + 1)
+                lifted.append(pin.with_history(position=position))
+        self.publish(lifted)
 
     def publish(self, pins: Sequence[Pin]) -> None:
-        """Add pins to the catalog, each newer than the last. One that it has keeps its lifetime and redundancy."""
+        """Add versions to the catalog at their positions. One that it has keeps its lifetime and redundancy."""
         if not pins:
             return
         catalog = self.catalog
@@ -113,16 +121,10 @@ class PinRestorer:
         with self.versions.publisher.publishing(pins, None) as publish:
             existing = catalog.run(lambda: [catalog.catalog.record(pin.key) for pin in pins])
             records = catalog.superseding([
-                (own.born(*max(own.birth, pin.birth)) if own and not own.removed else pin)._replace(
-                    stamp=catalog.stamp(), origin=self.cluster.id
-                )
+                (own if own and not own.removed else pin).with_history(position=pin.position)
+                .revised(catalog.stamp())._replace(origin=self.cluster.id)
                 for pin, own in zip(pins, existing, strict=True)
             ])
             quorum = self.cluster.quorum(self.config().cluster.write_quorum)
             if len(publish(records, quorum)) < quorum:
                 raise errors.TooFewNodes("too few nodes took the pins; try again")
-
-
-def _is_earlier(live: Pin, pin: Pin) -> bool:
-    """An earlier import has renewed the stamps. Dates stay, but may run ahead of the clock."""
-    return live.stamp < pin.stamp or live.created < pin.created - MAX_CLOCK_SKEW_S

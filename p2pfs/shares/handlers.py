@@ -3,6 +3,7 @@
 import hmac
 import itertools
 import logging
+import math
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -31,7 +32,7 @@ from p2pfs.protocol.limits import Limit
 from p2pfs.protocol.rights import ROLES, Right, denial_reason
 from p2pfs.shares import share_links, verbs
 from p2pfs.shares.dead_links import read_links
-from p2pfs.shares.share_links import CONTENT, KIND, SEND_LINKS, Link, SentLink, Target
+from p2pfs.shares.share_links import CONTENT, KIND, NAMES, PIN, SEND_LINKS, Link, SentLink, Target
 from p2pfs.shares.targets import Lookup, Targets
 from p2pfs.shares.verbs import EndedShare, Opened, Share, ShareRequest, Visit, Visits
 from p2pfs.transfers.streams import send_rows
@@ -94,6 +95,15 @@ class ShareHandlers:
 
         send_rows(session, itertools.starmap(find, enumerate(request.paths, 1)))
 
+    @handles(verbs.WITHHELD)
+    def withheld(self, session: Session, request: verbs.Listing) -> list[int]:
+        """Check a listing by the rules of SHARED. A name outside the link is withheld, so it tells nothing."""
+        target, lookup = self._link_of(request.secret).target, Lookup(self.targets)
+        return [
+            number for number, (name, cid) in enumerate(request.pins)
+            if target.source != NAMES or not name.startswith(target.root) or lookup.withholds(target, name, cid)
+        ]
+
     def _link_of(self, secret: str) -> Link:
         """Raises NotFound. It reads the newest ledger, so that a revocation acts at once."""
         share_links.parse_request([secret])
@@ -102,7 +112,25 @@ class ShareHandlers:
         link = row and self._working_link(row)
         if not row or not link or not hmac.compare_digest(secret, self._secret(row, link)):
             raise share_links.invalid_link()
+        if link.target.source in (PIN, NAMES):
+            self._require_current()
         return link
+
+    def _require_current(self) -> None:
+        try:
+            self.targets.freshness.require_current()
+        except errors.Unavailable:  # its text has the names of members
+            raise errors.Unavailable("this node cannot tell which version is the newest; try again later") from None
+
+    def oldest_link_ms(self) -> float:
+        """Return when the oldest working link to names was made. Later tombstones show it that a name has fallen back.
+        """
+        try:
+            rows = itertools.chain.from_iterable(row_pages(self.ledger.raft_node, RowKey(KIND), PAGE_ROWS))
+            links = filter(None, map(self._working_link, rows))
+            return min((link.at for link in links if link.target.source in (PIN, NAMES)), default=math.inf)
+        except errors.P2pfsError:
+            return 0
 
     @handles(SEND_LINKS)
     def links(self, session: Session, request: None) -> None:
@@ -135,7 +163,8 @@ class ShareHandlers:
             return self.targets.target_of(ref)
         if not limit.write or (limit.may_read(ref) and not limit.may_write(ref)):
             raise errors.Forbidden(f"you can share only what you may write, and may only {limit}")
-        target = self.limiter.narrowed(self.targets, session, Limit(write=limit.write)).target_of(ref)
+        writable = self.limiter.narrowed(self.targets, session, Limit(write=limit.write))
+        target = writable.target_of(ref, is_limited=True)
         if not self.targets.is_within(target, limit):
             raise errors.Forbidden(f"{ref[:200]!r} is more than you may write: you may only {limit}")
         return target

@@ -8,12 +8,14 @@ import hmac
 import json
 import re
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 from urllib.parse import quote
 
 from p2pfs import errors
 from p2pfs.access.revocations import SHARE_LINK, encode_id
 from p2pfs.buckets.names import SCHEME
+from p2pfs.cluster.hlc import MAX_STAMP
+from p2pfs.formats.json_records import between, decode
 from p2pfs.ledger.rows import Row
 from p2pfs.protocol.rights import Right
 from p2pfs.protocol.verbs import NOTHING, Streaming
@@ -28,6 +30,8 @@ _MAC_BYTES = 20
 _SECRET = re.compile("([a-z2-7]{32})[a-z2-7]{32}")
 _SECRET_IN_PATH = re.compile("(shares?(?:/|%2f){1,4}[a-z2-7]{32})[a-z2-7]+", re.IGNORECASE)
 
+Position = Annotated[int, between(0, MAX_STAMP)]
+
 
 class Target(NamedTuple):
     """What a link opens."""
@@ -40,6 +44,14 @@ class Target(NamedTuple):
     is_folder: bool
     bucket_created_ms: int = 0
     """Tells the bucket from a later one of the same name."""
+    pin: str | None = None
+    """With a CID, the name under which the link's maker had it. Without one, any pin of the CID keeps the link open."""
+    shown: Position | None = None
+    """With a name, the position of the version that was shared. No earlier one is ever opened."""
+    seen: Position | None = None
+    """The latest stamp of that version, and of the later ones that had been removed already."""
+    made_ms: int = 0
+    """`Link.at`, which is not stored twice."""
 
     @property
     def ref(self) -> str:
@@ -82,18 +94,21 @@ class Link(NamedTuple):
 
     def to_value(self) -> str:
         """Encode as the value of a row."""
-        return json.dumps(self._asdict() | {"target": self.target._asdict()})
+        target = {name: value for name, value in self.target._asdict().items() if value is not None}
+        del target["made_ms"]
+        return json.dumps(self._asdict() | {"target": target})
 
     @classmethod
     def from_row(cls, row: Row) -> Link | None:
         """Decode a row. Returns None if it has other fields, since those of a newer version may restrict the link."""
         try:
             fields = json.loads(row.value or "")
-            link = cls(**fields | {"target": Target(**fields["target"])})
-        except (ValueError, TypeError, KeyError):
+            link = decode(cls, fields, strict=True)
+        except (ValueError, errors.ProtocolError):
             return None
-        is_valid = list(map(type, (*link.target, *link[1:]))) == [str, str, str, bool, int, int, int, str, str, str]
-        return link if is_valid and link.target.source in (PIN, NAMES, CONTENT, BUCKET) else None
+        if link.target.source not in (PIN, NAMES, CONTENT, BUCKET):
+            return None
+        return link._replace(target=link.target._replace(made_ms=link.at))
 
 
 def folders_of(name: str) -> list[str]:

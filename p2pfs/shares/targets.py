@@ -16,23 +16,22 @@ from p2pfs.buckets.bucket_objects import Objects
 from p2pfs.buckets.encryption import is_customer
 from p2pfs.buckets.names import SCHEME, is_utf8, split_name
 from p2pfs.buckets.rows import OBJECT, object_of
-from p2pfs.catalog.anti_entropy import AntiEntropy
+from p2pfs.catalog.freshness import Freshness
 from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.catalog.pins import Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.cluster_view import QUERY_TIMEOUT_S, Cluster
-from p2pfs.config import Config
 from p2pfs.content.fetch_block import Fetcher
 from p2pfs.content.reading.reader import Reader
 from p2pfs.content.stripes.components import StripeStore
 from p2pfs.formats.ipld import dag
-from p2pfs.formats.ipld.cid import CID, RAW, begins_with_cid
+from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.source_notes import SourceNotes, covers
 from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.ledger.rows import RowKey, prefix_end
 from p2pfs.net.client_connection import Connection
-from p2pfs.pins.encrypted_pins import is_encrypted
+from p2pfs.pins.overlaps import Overlaps
 from p2pfs.pins.resolve_ref import ResolvedRef, Resolver
 from p2pfs.protocol import wire
 from p2pfs.protocol.limits import Limit
@@ -58,9 +57,8 @@ log = logging.getLogger(__name__)
 class Targets:
     """Looks up what links open, and ends those that open nothing."""
 
-    config: Callable[[], Config]
     cluster: Cluster
-    anti_entropy: AntiEntropy
+    freshness: Freshness
     raft_node: RaftNode
     objects: Objects
     revoker: Revoker
@@ -70,8 +68,11 @@ class Targets:
     catalog: ReplicatedCatalog
     resolver: Resolver
 
-    def target_of(self, ref: str) -> Target:
-        """Return the target that a REF means now. Raises NotFound, and UsageError if it cannot be shared."""
+    def target_of(self, ref: str, is_limited: bool = False) -> Target:
+        """Return the target that a REF means now. Raises NotFound, and UsageError if it cannot be shared.
+
+        The link of a caller who `is_limited` must not tell whether others have stored the same content.
+        """
         spelled, ref = ref, ref.removeprefix(PIN_SCHEME)
         if not ref.removeprefix(SCHEME).strip("/"):
             raise errors.UsageError("name a file, a folder or a bucket; one link cannot open everything")
@@ -90,20 +91,21 @@ class Targets:
             return folder
         if kind not in ("file", "directory"):
             raise errors.UsageError(f"{ref!r} is a {kind}; only files and folders can be shared")
-        return self._stored_target(ref, resolved, kind == "directory")
+        return self._stored_target(ref, resolved, kind == "directory", is_limited)
 
-    def _stored_target(self, ref: str, resolved: ResolvedRef, is_folder: bool) -> Target:
+    def _stored_target(self, ref: str, resolved: ResolvedRef, is_folder: bool, is_limited: bool) -> Target:
         names = [name.decode("utf-8", "surrogateescape") for name in resolved.path]
         path = "/".join([*names, ""] if is_folder else names)
-        name, root = ref, resolved.trail[0]
-        for _ in names:
-            name = name.rstrip("/").rpartition("/")[0]
-        for candidate in () if begins_with_cid(ref) else (name, name.rstrip("/")):
-            if (pin := Lookup(self).pin(candidate)) and pin.cid == root:
-                return Target(PIN, candidate, path, is_folder)
-        if Lookup(self).pin_of(root) is None:
+        pin, root = resolved.root_pin, resolved.trail[0]
+        are_all_upgraded = not self.catalog.members_without_history  # 0.10.0 opens no link that has more fields
+        if pin is not None and f"{ref}/".startswith(f"{pin.name}/"):
+            target = Target(PIN, pin.name, path, is_folder)
+            seen = max(record.stamp for record in (pin, *self.catalog.run(self.catalog.catalog.removed_after, pin)))
+            return target._replace(shown=pin.position, seen=seen) if are_all_upgraded else target
+        is_bound = is_limited or (pin is not None and are_all_upgraded)
+        if (pin := pin or Lookup(self).pin_of(root, None)) is None:
             raise errors.UsageError(f"no pin has the CID {root}; give its name, or a pin's CID and the path inside it")
-        return Target(CONTENT, str(root), path, is_folder)
+        return Target(CONTENT, str(root), path, is_folder, pin=pin.name if is_bound else None)
 
     def _object_target(self, ref: str, row_key: RowKey) -> Target:
         bucket, key = split_name(ref)
@@ -134,6 +136,8 @@ class Targets:
         """Return whether the limit may write all that a target opens."""
         if target.source != CONTENT:
             return limit.may_write(target.ref if target.source == BUCKET else target.root)
+        if target.pin is not None:
+            return limit.may_write(target.pin)
         pins = self.catalog.run(self.catalog.catalog.find_cid, CID.parse(target.root))
         return any(limit.may_write(it.name) for it in pins)
 
@@ -185,8 +189,8 @@ class Lookup:
         self._entry = functools.cache(targets.reader.entry)
         run, catalog = targets.catalog.run, targets.catalog.catalog
         remember = functools.lru_cache(64)
-        self.pin: Callable[[str], Pin | None] = remember(lambda name: run(catalog.find_name, name))
-        self.pin_of: Callable[[CID], Pin | None] = remember(lambda cid: next(iter(run(catalog.find_cid, cid)), None))
+        self.pin_of: Callable[[CID, str | None], Pin | None] = remember(self._pin_of)
+        self._shown: Callable[[Target, str], Pin | None] = remember(self._newest_to_show)
         self.has_pins: Callable[[str], bool] = remember(lambda prefix: bool(run(catalog.names_with_prefix, prefix, 1)))
 
     def find(self, target: Target, path: str) -> Opened:
@@ -206,19 +210,49 @@ class Lookup:
 
     def pin_in(self, target: Target) -> Pin | None:
         """Return the pin in which a target is."""
-        return self.pin_of(CID.parse(target.root)) if target.source == CONTENT else self.pin(target.root)
+        if target.source == CONTENT:
+            return self.pin_of(CID.parse(target.root), target.pin)
+        return self._shown(target, target.root)
+
+    def _pin_of(self, cid: CID, name: str | None) -> Pin | None:
+        run, catalog = self._targets.catalog.run, self._targets.catalog.catalog
+        if name is not None:
+            return run(catalog.find_content, cid, name)
+        return next(iter(run(catalog.some_pins_of, cid)), None)
+
+    def _newest_to_show(self, target: Target, name: str) -> Pin | None:
+        newest = self._targets.catalog.run(self._targets.catalog.catalog.find_name, name)
+        return None if newest is None or self._must_hide(target, newest) else newest
+
+    def withholds(self, target: Target, name: str, cid: CID) -> bool:
+        """Return whether a link must not show a version that a listing of its folder has."""
+        pin = self._pin_of(cid, name)
+        if pin is None:  # a store with `keep` may just have replaced it
+            pin = self._targets.catalog.run(self._targets.catalog.catalog.find_content, cid, name, True)
+        return pin is None or self._must_hide(target, pin)
+
+    def _must_hide(self, target: Target, pin: Pin) -> bool:
+        overlaps = Overlaps(self._targets.catalog, self._targets.fetcher)
+        return self._has_fallen_back(target, pin) or any(overlaps.with_two_contents({pin.name: (pin, pin.cid)}))
+
+    def _has_fallen_back(self, target: Target, pin: Pin) -> bool:
+        """Return whether the link may have opened a later version than this. That may have been the redacted one."""
+        later = self._targets.catalog.run(self._targets.catalog.catalog.removed_after, pin)
+        if target.shown is None or target.seen is None:
+            return any(removed.removed_ms >= target.made_ms for removed in later)
+        return pin.position < target.shown or any(removed.stamp > target.seen for removed in later)
 
     def _find(self, target: Target, path: str) -> Opened:
         if target.source == BUCKET:
             return self.in_bucket(target, path)
         if target.source == NAMES:
-            return self._among_names(target.root, path)
+            return self._among_names(target, path)
         if (pin := self.pin_in(target)) is None:
             raise self._confirmed_absence()
         return self._below(pin, path.split("/"))
 
     def _below(self, pin: Pin, names: Sequence[str]) -> Opened:
-        if is_encrypted(pin):
+        if pin.is_encrypted:
             raise no_such_file()
         path = [name.encode("utf-8", "surrogateescape") for name in names if name]
         self._targets.stripes.loader.reads.note_read(pin.cid)
@@ -231,15 +265,15 @@ class Lookup:
         size = entry.size if entry.type == "file" else None
         return Opened(cid=cid, size=size, pinned=pin.created, is_private=is_private)
 
-    def _among_names(self, prefix: str, path: str) -> Opened:
-        """As in a REF, the longest name wins. But a name shorter than the prefix is outside the link."""
-        names = path.split("/")
+    def _among_names(self, target: Target, path: str) -> Opened:
+        """A path is found in the longest name above it. But a name shorter than the prefix is outside the link."""
+        prefix, names = target.root, path.split("/")
         folder = (prefix + path).removesuffix("/") + "/"
         is_folder = self.has_pins(folder)
         if is_folder and not names[-1]:
             return Opened(prefix=folder)
         for count in range(len(names) if path else 0, 0, -1):
-            if pin := self.pin(prefix + "/".join(names[:count])):
+            if pin := self._shown(target, prefix + "/".join(names[:count])):
                 try:
                     return self._below(pin, names[count:])
                 except errors.NotFound:
@@ -273,7 +307,7 @@ class Lookup:
         )
 
     def _confirmed_absence(self) -> errors.NotFound:
-        self._targets.anti_entropy.require_witnesses(self._targets.config().cluster.write_quorum)
+        self._targets.freshness.require_witnesses()
         return no_such_file()
 
 

@@ -69,6 +69,13 @@ class Visits(NamedTuple):
     paths: Annotated[list[_Text], at_most(MAX_VISITS)]
 
 
+class Listing(NamedTuple):
+    """Pins of a shared folder that a gateway is about to show, each by its name and CID."""
+
+    secret: _Text
+    pins: Annotated[list[tuple[_Text, CID]], at_most(MAX_VISITS)]
+
+
 class Opened(NamedTuple):
     """A file or folder that a visitor may read. With neither `cid` nor `prefix`, there is none."""
 
@@ -89,6 +96,8 @@ class Opened(NamedTuple):
     """The Unix time of the pin that contains `cid`."""
     is_private: bool = False
     """Whether other users could not read it when it was stored."""
+    secret: str = ""
+    """That of the link. The gateway adds it."""
 
 
 NEW_SHARE = Streaming("SHARES new", ShareRequest, Share, NOTHING, Right.STORE, MAX_MESSAGE)
@@ -96,3 +105,5 @@ LIST_SHARES = Streaming("SHARES list", ShareRequest, Share, NOTHING, Right.STORE
 REVOKE_SHARE = Streaming("SHARES revoke", ShareRequest, EndedShare, NOTHING, Right.STORE, MAX_MESSAGE)
 SHARED = Verb("SHARED", Visit, Opened, Right.READ, MAX_MESSAGE)
 SHARED_PATHS = Streaming("SHAREDPATHS", Visits, Opened, NOTHING, Right.READ, MAX_MESSAGE)
+WITHHELD = Verb("WITHHELD", Listing, list[int], Right.READ, MAX_MESSAGE)
+"""Returns the numbers of the pins that the link must not show."""

@@ -52,6 +52,30 @@ class BytesSource:
         return True
 
 
+class PiecesSource:
+    """A stream of stored content, which no client can hold up. Each piece is valid until the next."""
+
+    def __init__(self, pieces: Iterator[memoryview]) -> None:
+        self._pieces, self._rest = pieces, memoryview(b"")
+        self.is_eof = False
+
+    def read_arrived(self, view: memoryview) -> int:
+        """See `Source.read_arrived`."""
+        done = 0
+        while done < len(view) and not self.is_eof:
+            count = min(len(view) - done, len(self._rest))
+            view[done : done + count], self._rest = self._rest[:count], self._rest[count:]
+            done += count
+            if not self._rest:
+                piece = next(self._pieces, None)
+                self._rest, self.is_eof = piece or memoryview(b""), piece is None
+        return done
+
+    def wait(self, size: int, seconds: float) -> bool:
+        """See `Source.wait`."""
+        return True
+
+
 class Intake:
     """The reading side of one upload. Its methods raise the errors of the source and the ingest, and Busy."""
 

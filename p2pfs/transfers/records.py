@@ -67,9 +67,13 @@ class RecordParser:
 
     def __init__(
         self, session: Session, ingest: Ingest, intake: Intake, wants_sha256: bool, wants_md5: bool = False,
-        reuse: Reuse | None = None, reports_links: bool = False,
+        reuse: Reuse | None = None, reports_links: bool = False, on_directory: Callable[[], None] = lambda: None,
     ) -> None:
-        """Without `reuse`, the records that name stored content are refused."""
+        """Without `reuse`, the records that name stored content are refused.
+
+        `on_directory` is called as soon as the root turns out to be one, and may refuse it by raising.
+        """
+        self._on_directory = on_directory
         self._reuse = reuse
         self._links: collections.deque[tuple[int, str, int, int]] | None = None
         if reports_links:
@@ -153,6 +157,8 @@ class RecordParser:
             target = self._session.record_body(record)
             self._link_callback(record.args[0])(self._ingest.symlink(target, attributes))
         elif kind == "DIR":
+            if not self._folders:
+                self._on_directory()
             if len(self._folders) >= MAX_DEPTH:
                 raise errors.Refused(f"directories nest deeper than {MAX_DEPTH}")
             self._folders.append(PendingDirectory(self._ingest, self._link_callback(record.args[0]), attributes))

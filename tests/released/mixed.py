@@ -24,6 +24,13 @@ def use(node: Node, tree: Path | None) -> None:
     node.program, node.config = (tree / "bin/p2pfs-node", tree / "conf/node.ini") if tree else (NODE, CONFIG)
 
 
+def go_back(node: Node, tree: Path) -> None:
+    """Like `use`, for a stopped node that has run this tree. The release rebuilds its catalog from the text copy."""
+    for file in node.data_dir.glob("catalog.sqlite*"):
+        file.unlink()
+    use(node, tree)
+
+
 def upgrade_all(cluster: Cluster) -> None:
     """Stop all nodes and start them with this tree, which is the only way from a release before the last."""
     for node in cluster:

@@ -15,7 +15,7 @@ from p2pfs.buckets.rows import OBJECT
 from p2pfs.ledger.rows import RowKey
 from tests.cluster import buckets
 from tests.cluster.encryption.sse_requests import MARK, SSE_C, SSE_S3, begin, complete, marked
-from tests.released.mixed import WAIT_S, MixedCluster, keep_way_back, s3, upgrade_all, use
+from tests.released.mixed import WAIT_S, MixedCluster, go_back, keep_way_back, s3, upgrade_all, use
 from tests.unit.gateway.buckets.sse_c_headers import MIB
 
 RELEASE = "5897b279"
@@ -69,7 +69,7 @@ def test_objects_that_lost_their_mac_in_a_downgrade_are_named_and_recovered(tmp_
 
     def restart(version: Path | None) -> None:
         node.stop()
-        use(node, version)
+        go_back(node, version) if version else use(node, None)
         node.start()
         wait_until(lambda: client("PUT", "/bucket/probe").status == 200, WAIT_S, "a write")
 

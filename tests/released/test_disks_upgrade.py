@@ -65,16 +65,13 @@ def test_disks_are_added_in_place_and_prevent_a_downgrade(tmp_path: Path, has_bu
 
 
 def test_disks_of_0_9_append_large_blocks_only_after_the_command(tmp_path: Path) -> None:
-    def run(release: Path | None) -> None:
-        assert node.stop() == 0
-        use(node, release)
-        node.start()
-        store_and_check()
-
-    def store_and_check() -> None:
+    def store() -> None:
         (path := tmp_path / f"file{len(contents)}").write_bytes(content := os.urandom(3_000_000))
         own_cli(node, "store", str(path))
         contents[path.name] = content
+
+    def store_and_check() -> None:
+        store()
         with Client(node.control) as client:
             assert all(b"".join(client.read(name)) == it for name, it in contents.items())
 
@@ -86,15 +83,16 @@ def test_disks_of_0_9_append_large_blocks_only_after_the_command(tmp_path: Path)
     disks = add_disks(node, 2)
     use(node, tree)
     with cluster:
+        store()
+        assert node.stop() == 0
+        use(node, None)
+        node.start()
         store_and_check()
-        run(None)
         assert "disk upgrade" in node.cli("doctor", check=False).stdout
-        run(tree)
-        assert block_files() == 3 * 3 * 2
-        run(None)
+        assert block_files() == 2 * 3 * 2
         node.cli("disk", "upgrade")
         store_and_check()
-        assert block_files() == 4 * 3 * 2
+        assert block_files() == 2 * 3 * 2
         assert node.stop() == 0
         use(node, tree)
         check_refused(node, node.data_dir, "newer p2pfs (format 43")

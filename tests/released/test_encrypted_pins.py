@@ -4,7 +4,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import fsspec
 import pytest
 
 from devtools.harness.checkout import checkout, is_in_history
@@ -33,8 +32,8 @@ def test_old_and_new_read_what_the_other_has_encrypted(tmp_path: Path, key_file:
                 str(client.store(path, name=f"{kind}-{path.name}", encrypt=kind).link) for path in (tree, tree / "file")
             ]
             assert b"".join(client.read(f"{kind}-tree/file")) == b"".join(client.read(f"{kind}-file")) == b"secret"
-            with pytest.raises(errors.Encrypted):
-                fsspec.filesystem("p2pfs", address=str(old.control)).open(f"{kind}-file", "ab")
+            with pytest.raises(errors.UsageError, match="append"):
+                client.store([b"plain"], name=f"{kind}-file", append=True, encrypt=False)
             done = old_cli("get", links[0], kind)
             assert (done.stderr, (tmp_path / kind / "file").read_bytes()) == ("", b"secret")
             assert old_cli("cat", links[1]).stdout == "secret"

@@ -7,7 +7,7 @@ import pytest
 from devtools.harness.checkout import checkout, is_in_history
 from devtools.harness.cluster import wait_until
 from devtools.harness.s3 import make_key
-from tests.released.mixed import WAIT_S, MixedCluster, s3, use
+from tests.released.mixed import WAIT_S, MixedCluster, go_back, s3, use
 
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 ACTIONS = (
@@ -36,7 +36,7 @@ def test_rule_gets_its_new_meaning_only_when_it_is_put_again(tmp_path: Path, com
     def versions_after_a_pass(tree: Path | None) -> int:
         put("/bucket/doomed")
         node.stop()
-        use(node, tree)
+        go_back(node, tree) if tree else use(node, None)
         node.start()
         wait_until(lambda: s3(node)("GET", "/bucket/doomed").status == 404, WAIT_S, "the last rule is applied")
         assert b"<Days>30<" in s3(node)("GET", "/bucket", b"", {"lifecycle": ""}).body

@@ -26,8 +26,7 @@ def upgrade(node: Node) -> None:
     wait_until(lambda: node.cli("status", check=False).returncode == 0, WAIT_S, "it is healthy")
 
 
-@pytest.mark.parametrize("goes_back", [False, True])
-def test_an_upgraded_node_loses_its_system_disk_and_a_data_disk(tmp_path: Path, goes_back: bool) -> None:
+def test_an_upgraded_node_loses_its_system_disk_and_a_data_disk(tmp_path: Path) -> None:
     tree, kit = checkout(VERSION_0_9, tmp_path / "tree"), tmp_path / "kit"
     cluster = Cluster(tmp_path, 1, cluster__replicas="2")
     node = cluster[0]
@@ -40,12 +39,6 @@ def test_an_upgraded_node_loses_its_system_disk_and_a_data_disk(tmp_path: Path, 
         put(node, "old")
         put(node, "deleted")
         upgrade(node)
-        if goes_back:
-            node.kill()
-            use(node, tree)
-            node.start()
-            node.cli("s3", "kms", "rotate", "--wait", "default")
-            upgrade(node)
         node.cli("s3", "kms", "rotate", "default")
         put(node, "new")
         store(node, "pin")

@@ -9,9 +9,9 @@ from devtools.harness.cluster import NODE, Cluster, clean_environment, run, wait
 from devtools.harness.s3 import make_key
 from p2pfs import errors
 from p2pfs.metadata_copy.disk_copy import LEDGER
-from tests.cluster.trouble.lost_data_dir import WAIT_S, add_disks, command, lose_data_dir, pins
+from tests.cluster.trouble.lost_data_dir import WAIT_S, add_disks, command, lose_data_dir
 from tests.cluster.trouble.old_data_dir import back_up, put_back, run_as_printed
-from tests.released.mixed import own_cli, s3, use
+from tests.released.mixed import go_back, own_cli, s3, use
 
 RELEASE = "23ca276"
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not is_in_history(RELEASE), reason=f"git has no commit {RELEASE}")]
@@ -45,7 +45,7 @@ def test_copies_of_an_earlier_version(tmp_path: Path, accident: str) -> None:
             assert "Not recovered: the options" in done.stdout, done.stderr
             assert "Not recovered: the buckets" not in done.stdout
         for version in (None, tree, None):
-            use(node, version)
+            go_back(node, version) if version else use(node, None)
             node.start()
-            assert pins(node) == {"late"} and s3(node)("GET", "/bucket/key").body == b"content"
+            assert own_cli(node, "cat", "late") == "late" * 1000 and s3(node)("GET", "/bucket/key").body == b"content"
             assert node.stop() == 0

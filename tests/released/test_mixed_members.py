@@ -132,12 +132,14 @@ def test_a_mirror_copies_a_pin_with_its_notes(tree: Path, tmp_path: Path, is_sou
         assert after_update(mirror.client, "folder", folder) == {"a", ".env"}
 
 
-def test_the_last_release_opens_what_this_tree_has_stored(tree: Path, tmp_path: Path) -> None:
+def test_the_last_release_refuses_a_catalog_with_histories(tree: Path, tmp_path: Path) -> None:
     (node,) = cluster = Cluster(tmp_path, 1)
     folder = make(tmp_path / "folder", "a", ".env")
     with cluster, Client(node.control) as client:
         client.store(folder, exclude=".env")
         assert node.stop() == 0
         use(node, tree)
-        node.start()
-        assert files(client.get("folder", tmp_path / "copy")) == {"a"}
+        before = (node.data_dir / "catalog.sqlite").read_bytes()
+        with pytest.raises(RuntimeError, match="upgrade p2pfs"):
+            node.start()
+        assert (node.data_dir / "catalog.sqlite").read_bytes() == before

@@ -1,4 +1,4 @@
-"""Version 0.8.0 opens an upgraded node's data until `disk upgrade`, and refuses it afterwards."""
+"""The blocks that 0.8.0 wrote stay files until `disk upgrade`. It then refuses the disk, even with its old data_dir."""
 
 import contextlib
 import shutil
@@ -11,7 +11,7 @@ from tests.released.mixed import WAIT_S, own_cli, use
 
 
 @pytest.mark.skipif(not is_in_history(VERSION_0_8), reason="git lacks that release")
-def test_the_way_back_ends_with_the_command(tmp_path):
+def test_blocks_are_packed_only_after_the_command(tmp_path):
     def run(tree, name):
         use(node, tree)
         node.start()
@@ -22,15 +22,15 @@ def test_the_way_back_ends_with_the_command(tmp_path):
     old, names = checkout(VERSION_0_8, tmp_path / "tree"), []
     (disk := tmp_path / "disk").mkdir()
     with contextlib.closing(Cluster(tmp_path, 1, storage__disks=str(disk))) as (node,):
-        for tree, name in ((old, "first"), (None, "second"), (old, "third")):
-            run(tree, name)
-            assert node.stop() == 0
+        run(old, "first")
+        assert node.stop() == 0
         shutil.copytree(node.data_dir, tmp_path / "backup")
-        run(None, "fourth")
+        run(None, "second")
+        assert len([*disk.glob("blocks/*/*")]) == 2
         node.cli("disk", "upgrade")
         wait_until(lambda: not any(disk.glob("blocks/*/*")), WAIT_S, "the blocks are packed")
         node.kill()
-        run(None, "fifth")
+        run(None, "third")
         assert node.stop() == 0
 
         use(node, old)

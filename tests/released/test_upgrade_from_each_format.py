@@ -76,7 +76,13 @@ def test_content_is_readable_after_the_upgrade(release: str, tmp_path: Path) -> 
             assert s3(cluster[0])("PUT", "/bucket").status == 200
         for node in cluster:
             write(node)
+        for number, node in enumerate([*cluster, *cluster]):
+            own_cli(node, "store", "--name=versions", "-", input=str(number))
         upgrade_all(cluster)
+        for node in cluster:
+            with Client(node.control) as client:
+                versions = list(client.versions("versions"))
+                assert b"".join(piece for it in versions for piece in client.read(it.cid)) == b"543210"
         for node in cluster:
             write(node)
             read_all(node)

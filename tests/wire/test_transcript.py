@@ -14,7 +14,7 @@ PROTOCOL = Path(__file__).parents[2] / "docs/internals/PROTOCOL.md"
 WAIT_S = 60.0
 PLACEHOLDERS = {
     "<node id>": "[a-z2-7]{32}", "<instance>": "[0-9a-f]{16}", "<milliseconds>": "[0-9]{13}", "<seconds>": "[0-9]{10}",
-    "<length>": "[0-9]+", "<text>": "[ -~]+",
+    "<length>": "[0-9]+", "<text>": "[ -~]+", "<version>": "[0-9a-f]{16}",
 }
 
 

@@ -13,7 +13,7 @@ import subprocess
 from p2pfs import errors
 from p2pfs.cli.invocation import Invocation, jsonable, plural
 from p2pfs.cli.output import one_line
-from p2pfs.client.doctor import Finding, diagnose
+from p2pfs.client.doctor import Finding, diagnose, overlap_findings
 from p2pfs.client.rpc.connection_pool import SYSTEM_SOCKET, default_address, is_socket_path
 
 CHECKS = "clocks, disks, limits, connectivity, versions, settings"
@@ -36,8 +36,8 @@ def doctor(call: Invocation) -> int:
     call.output.remark("checking all members")
     try:
         nodes, results = diagnose(call.client)
+        results += overlap_findings(call.client)
     except (errors.Unreachable, errors.DeadlinePassed, errors.IdentityRefused) as error:
-
         nodes, results = [], diagnose_no_node(call.client.address, error)
     problems = [finding for finding in results if finding.is_wrong]
     if call.output.is_json:

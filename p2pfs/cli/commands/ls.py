@@ -195,22 +195,44 @@ def _buckets(call: Invocation) -> int:
 
 
 def _versions(call: Invocation, name: str) -> int:
-    """List a name's versions with their full CIDs, which is how versions are referred to."""
+    """List a name's versions, the removed ones last."""
     rows = _ordered(call, call.client.history(name))
     if call.output.is_json or not sys.stdout.isatty():
-        call.output.rows((jsonable(row), _version_line(row)) for row in rows)
+        call.output.rows((jsonable(row), _version_line(row)) for row in _noting_forks(call, rows))
         return 0
-    is_wide, last_until = _columns() >= 87, None
-    for row in rows:
+    last_until = None
+    for row in _noting_forks(call, rows):
         until = None if row.until is None else date(row.until)
         if until != last_until:
-            call.output.result({}, f"removed; restore brings them back, the newest first, until {until}:")
+            call.output.result({}, f"removed; restore brings them back until {until}:")
             last_until = until
-        line = f"{row.cid!s:<59}  {date(row.created)}"
-        if is_wide:
-            line += f"  {size(row.size):>8}"
-        call.output.result({}, f"{line}  encrypted" if row.encrypted else line)
+        call.output.result({}, _version_for_people(row))
     return 0
+
+
+def _version_for_people(row: Listed) -> str:
+    cid = str(row.cid)
+    labels = [printable(row.author or "-"), *(f"@{tag}" for tag in row.tags)]
+    if row.encrypted:
+        labels.append("encrypted")
+    if row.is_forked:
+        labels.append("FORK")
+    short = f"{cid[:4]}{ELLIPSIS}{cid[-6:]}"
+    return f"{row.version or '-':<16}  {date(row.created)}  {size(row.size):>8}  {short}  {'  '.join(labels)}"
+
+
+def _noting_forks(call: Invocation, rows: Iterator[Listed]) -> Iterator[Listed]:
+    """Pass the rows on, and then explain the forks among them."""
+    forks = []
+    for row in rows:
+        if row.is_forked:
+            forks.append(f"{row.name}@{row.version}")
+        yield row
+    if forks:
+        more = f" and {len(forks) - 1} more" if len(forks) > 1 else ""
+        call.output.finding(
+            f"fork: the version after {forks[0]}{more} was stored without knowledge of it, and may lack its changes"
+        )
 
 
 def _is_bucket(call: Invocation, name: str) -> bool:

@@ -8,6 +8,7 @@ from p2pfs import errors
 from p2pfs.access import https_trust
 from p2pfs.cli.commands import forget_warnings
 from p2pfs.cli.invocation import Invocation, format_seconds, jsonable, utc_minute
+from p2pfs.formats.crypt import is_link
 from p2pfs.protocol.limits import LIMITED, Limit
 lazy from p2pfs.access.verbs import AccessToken
 lazy from p2pfs.cli.commands import grant
@@ -54,7 +55,7 @@ def forget(call: Invocation) -> int:
 
 def _is_name_of_client(call: Invocation, name: str) -> bool:
     """A member or an ID comes first, and its revocation must not wait for the list of certificates."""
-    if ID.fullmatch(name) or any(peer.name == name for peer in call.client.peers()):
+    if is_link(name) or ID.fullmatch(name) or any(peer.name == name for peer in call.client.peers()):
         return False
     try:
         return any(known.name == name for known in call.client.grants())

@@ -1,4 +1,4 @@
-"""Implements the commands for stored names: `stat`, `df`, `rm`, `restore` and `explain`."""
+"""Implements the commands for stored names: `stat`, `df`, `mv`, `rm`, `restore` and `explain`."""
 
 import shlex
 from collections.abc import Iterable, Iterator
@@ -34,6 +34,8 @@ def stat(call: Invocation) -> int:
             ("cid", str(info.cid)), ("type", info.type),
             ("size", exact_bytes(info.size if info.total_size is None else info.total_size)),
             ("stored", date(info.created)), ("expires", date(info.expires)),
+            ("version", info.version or "-"), ("author", one_line(info.author or "-")),
+            ("tags", ", ".join(info.tags) or "-"),
             ("changed", date(None if info.mtime is None else info.mtime[0])),
             ("mode", "-" if info.mode is None else f"{info.mode & 0o7777:04o}"),
             ("blocks", f"{info.blocks}, {exact_bytes(info.bytes)}"), ("entries", number(info.entries)),
@@ -127,6 +129,15 @@ def _room_summary(space: Room) -> Iterator[str]:
         yield "recently removed files are not counted yet; p2pfs-cli gc --dry-run counts them on one node"
 
 
+def move(call: Invocation) -> int:
+    """Rename a name or a folder of names, and say how much has moved."""
+    old, new, dry_run = call.options["OLD"], call.options["NEW"], bool(call.options["--dry-run"])
+    moved = call.client.rename(old, new, replace=bool(call.options["--force"]), dry_run=dry_run)
+    subject = f"{plural(moved.names, 'name')} with {plural(moved.versions, 'version')}"
+    call.output.result(jsonable(moved), f"{subject} would be moved" if dry_run else f"{subject} moved")
+    return 0
+
+
 def remove(call: Invocation) -> int:
     """Remove pins, and print which were removed and until when they can be restored."""
     dry_run, keep_last = call.options["--dry-run"], call.count("--keep-last") or 0
@@ -160,10 +171,8 @@ def _removal_summary(removed: list[Removed], dry_run: bool, pattern: str | None)
     if dry_run or until is None:
         return f"{subject} would be removed" if dry_run else f"{subject} removed"
     pronoun = "it" if len(removed) == 1 else "them"
-    order = ", the newest of each name" if pattern and len(names) > 1 else ", the newest first"
-    order = "" if len(removed) == len(names) else order
     command = f"p2pfs-cli restore {shlex.quote(ref)}"
-    return f"{subject} removed; until {date(until)} this brings {pronoun} back{order}: {command}"
+    return f"{subject} removed; until {date(until)} this brings {pronoun} back: {command}"
 
 
 def restore(call: Invocation) -> int:

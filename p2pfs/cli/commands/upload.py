@@ -33,6 +33,7 @@ NOT_FOR_OBJECTS = {
     "--replicas": "redundancy is a setting of the bucket", "--parity": "redundancy is a setting of the bucket",
     "--keep": "a lifecycle rule of the bucket limits versions", "--expires": "a lifecycle rule of the bucket does that",
     "--preserve": "objects have no modes and times", "--like": "the objects of a folder are sent whole",
+    "--tag": "only versions of pins have such tags", "--if-version": "it is for pins", "--append": "it is for pins",
 }
 
 
@@ -73,7 +74,8 @@ def store(call: Invocation) -> int:
                 strict=bool(call.options["--strict"]), preserve=preserve, keep=call.count("--keep"),
                 expires_s=call.age("--expires"), sha256=not call.options["--no-sha256"],
                 parity=call.options["--parity"], like=call.options["--like"], rehash=bool(call.options["--rehash"]),
-                on_compare=on_compare, **_exclusions(call),
+                on_compare=on_compare, tags=call.options["--tag"], if_version=call.options["--if-version"],
+                append=bool(call.options["--append"]), **_exclusions(call),
             )
         call.output.result({**jsonable(stored), "path": path}, f"{stored.link or stored.cid}  {path}")
         _report_transfer(call, path, stored)
@@ -105,7 +107,7 @@ def _store_folder(call: Invocation, path: str) -> StoredObjects:
     """Store each file of a directory as an object of a bucket, and print how many there are."""
     options = call.options
     for option, reason in NOT_FOR_OBJECTS.items():
-        if options[option] not in (None, False):
+        if options[option] not in (None, False, []):
             raise errors.UsageError(f"{option} cannot be used with --name={SCHEME}...: {reason}")
     # The caller prints the warnings about patterns.
     with call.output.progress(path) as progress, warnings.catch_warnings(action="ignore", category=UserWarning):
@@ -126,6 +128,10 @@ def _report_transfer(call: Invocation, path: str, stored: Stored) -> None:
     reused = "encrypted, so nothing reused" if stored.link else f"{size(stored.reused_bytes)} reused"
     new = f"{stored.blocks} blocks, {stored.new_blocks} of them new ({size(stored.new_bytes)})"
     call.output.remark(f"{path}: {size(stored.sent_bytes)} sent, {reused}; {new}; {_placement(stored)}")
+    if stored.directory is not None:
+        call.output.remark(f"{path}: it is now part of the stored directory {stored.directory}")
+    if stored.is_unchanged and stored.version is not None:
+        call.output.remark(f"{path}: unchanged, so version {stored.version} is confirmed and none is added")
     if stored.better_chunker:
         call.output.remark(
             f"{path}: most of it has only shifted, and takes new space all the same; after one store with "

@@ -31,7 +31,7 @@ class ClientBase:
         self, address: str | os.PathLike[str] | Sequence[str] | None = None, *,
         tls_dir: str | os.PathLike[str] | None = None, timeout_s: float | None = None,
         key_file: str | os.PathLike[str] | None = None, passphrase: Passphrase | None = None,
-        cluster: str | None = None, failover: bool = True,
+        cluster: str | None = None, failover: bool = True, offline: bool = False,
     ) -> None:
         """Configure the client. No connection is opened yet.
 
@@ -42,6 +42,9 @@ class ClientBase:
         Several HOST:PORT are a list, or separated by commas. If the first does not answer, the client goes on at the
         others, or at any member that it has heard of, and warns through the logger `p2pfs.client`. Methods that
         are about one node, such as `drain`, stay at the first. With `failover=False`, all do.
+
+        A node that may have missed a store raises Unavailable for names. With `offline`, it gives the newest version
+        that it knows, and the same logger says how old that knowledge is.
 
         `timeout_s` limits each operation as a whole. Without it, an operation runs as long as it makes progress, and
         fails after 60 s of silence. `key_file` and `passphrase` (text, bytes or a function called on demand) are for
@@ -55,15 +58,15 @@ class ClientBase:
             address = ",".join(address)
         given = NodeLocation(local_path(address or ""), None if tls_dir is None else local_path(tls_dir))
         location = find(given, cluster, lambda: self._secrets.settings)
-        self._calls = Calls(Pool(location.node, location.tls_dir, failover))
-        self._arguments = location, key_file, failover
+        self._calls = Calls(Pool(location.node, location.tls_dir, failover, offline))
+        self._arguments = location, key_file, failover, offline
 
     def __getstate__(self) -> dict[str, Any]:
         """Return the arguments for another process: the node, and the paths of secrets, but no secret."""
-        (node, tls_dir), key_file, failover = self._arguments
+        (node, tls_dir), key_file, failover, offline = self._arguments
         return {
             "address": _absolute(node) if self._calls.pool.is_local else node, "tls_dir": _absolute(tls_dir),
-            "timeout_s": self.timeout_s, "key_file": _absolute(key_file), "failover": failover,
+            "timeout_s": self.timeout_s, "key_file": _absolute(key_file), "failover": failover, "offline": offline,
         }
 
     def __setstate__(self, arguments: dict[str, Any]) -> None:
@@ -101,12 +104,15 @@ class ClientBase:
     def _encrypted_pin(self, ref: str) -> EncryptedPin | None:
         return encrypted_names.find(self._calls, ref, self._deadline())
 
-    def _encrypted_pin_to_list(self, ref: str) -> EncryptedPin | None:
-        """For a REF that may also be a folder of names or objects, which resolves to nothing."""
-        try:
-            return self._encrypted_pin(ref)
-        except (errors.NotFound, errors.Unavailable, errors.Unready):
-            return None
+    def _guarded(self, ref: str) -> str:
+        return encrypted_names.guarded(self._calls, ref, self._deadline())
+
+    def _pin_behind(self, ref: str, error: errors.P2pfsError) -> EncryptedPin | None:
+        """Return the encrypted pin that has caused the error, or None for an encrypted object. Else raise it again."""
+        pin = encrypted_names.behind(self._calls, ref, error, self._deadline())
+        if pin is None and not isinstance(error, errors.Encrypted):
+            raise error
+        return pin
 
     def _unlock(self, pin: EncryptedPin) -> EncryptedRef:
         link = pin.link(self._calls, self._secrets, deadline := self._deadline())

@@ -1,6 +1,5 @@
 """Client methods that compare versions, and that say which version a date means."""
 
-import contextlib
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -74,20 +73,21 @@ class DiffApi(GetApi):
 
         Raises Unavailable if the answer depends on nodes or disks that are down.
         """
-        text = ref_text(ref)
         try:
-            pin = None if is_link(text) else self._encrypted_pin(text)
-            if pin is None:
-                self._resolve_if_plain(text)
-            elif pin.path:
-                self._unlock(pin).resolve()
+            self._require_existing(ref_text(ref))
         except errors.NotFound:
             return False
         return True
 
-    def _resolve_if_plain(self, ref: str) -> None:
-        with contextlib.suppress(errors.Encrypted):
+    def _require_existing(self, ref: str) -> None:
+        if is_link(ref):
             self._root(self._node_ref(ref))
+            return
+        try:
+            self._root(self._guarded(ref))
+        except (errors.Encrypted, errors.NotFound) as error:
+            if (pin := self._pin_behind(ref, error)) and pin.path:
+                self._unlock(pin).resolve()
 
     def with_time_zone(self, ref: str) -> str:
         """Add this machine's time zone to `NAME@DATE`, as other methods require. A name or other REF is unchanged."""
@@ -97,7 +97,7 @@ class DiffApi(GetApi):
         if dated is None or dated.zone:
             return ref
         try:
-            self._resolve_if_plain(ref)
+            self._root(ref)
         except (errors.Unreachable, errors.DeadlinePassed):
             raise
         except errors.P2pfsError as error:

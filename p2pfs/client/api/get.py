@@ -1,5 +1,6 @@
 """Client methods that download content."""
 
+import contextlib
 import io
 import os
 from collections.abc import Callable, Iterator
@@ -166,13 +167,14 @@ class GetApi(ClientBase):
         ref = ref_text(ref)
         if is_share_link(ref):
             raise errors.Unsupported("a share link cannot be opened as a file object; use get or read")
-        if encrypted := self._find_encrypted(ref):
-            file = encrypted.open_file()
+        if is_link(ref):
+            file = self._encrypted(ref).open_file()
         else:
             try:
-                info = self._call(READ, ReadRange(ref, 0, 0))
-            except errors.Encrypted:
-                file = self._encrypted_object(ref)
+                info = self._call(READ, ReadRange(self._guarded(ref), 0, 0))
+            except (errors.Encrypted, errors.NotFound) as error:
+                pin = self._pin_behind(ref, error)
+                file = self._unlock(pin).open_file() if pin else self._encrypted_object(ref)
             else:
                 read = partial(self._read_opened, ref, info.cid)
                 return io.BufferedReader(RemoteFile(info.cid, info.size, read), BUFFER_BYTES)
@@ -203,8 +205,9 @@ class GetApi(ClientBase):
         source: str | EncryptedRef | None = text
         if text and is_link(text):
             source = self._encrypted(text)
-        elif text and (pin := self._encrypted_pin_to_list(text)):
-            source = self._unlock(pin)
+        elif text:
+            with contextlib.suppress(errors.NotFound, errors.Unavailable, errors.Unready):  # it may be a folder
+                source = self._find_encrypted(text) or text
         root = roots.find_root(block_cache.Blocks(node, cache_bytes or MOUNT_CACHE_BYTES), source)
         node.is_patient = True
         with server.mounted(local_path(path), allow_other) as fd:
@@ -226,13 +229,15 @@ class GetApi(ClientBase):
         if is_share_link(ref):
             yield from http_reader.read(ref, offset, length, self._deadline())
             return
-        if encrypted := self._find_encrypted(ref):
-            yield from map(bytes, self._decrypt(encrypted.file(), offset, length))
+        if is_link(ref):
+            yield from map(bytes, self._decrypt(self._encrypted(ref).file(), offset, length))
             return
         try:
-            yield from self._read_plain(ref, offset, length)
-        except errors.Encrypted:  # it comes before any part
-            yield from map(bytes, self._decrypt(self._encrypted_object(ref), offset, length))
+            yield from self._read_plain(self._guarded(ref), offset, length)
+        except (errors.Encrypted, errors.NotFound) as error:  # for ciphertext, it comes before any part
+            pin = self._pin_behind(ref, error)
+            file = self._unlock(pin).file() if pin else self._encrypted_object(ref)
+            yield from map(bytes, self._decrypt(file, offset, length))
 
     def _read_plain(self, ref: str, offset: int, length: int | None) -> Iterator[bytes]:
         parts = self._calls.stream(self._deadline(), READ, ReadRange(ref, offset, length))

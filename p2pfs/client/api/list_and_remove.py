@@ -20,6 +20,7 @@ from p2pfs.pins.verbs import (
     PAGE,
     PINS,
     REMOVE,
+    RENAME,
     RESTORE,
     SNAPSHOT,
     STAT,
@@ -33,6 +34,8 @@ from p2pfs.pins.verbs import (
     PageRequest,
     Removed,
     RemoveRequest,
+    Renamed,
+    RenameRequest,
     Restored,
     Snapshot,
     Stat,
@@ -69,12 +72,13 @@ class NamesApi(ClientBase):
         return ResponseStream(self._entries(ref, recursive))
 
     def _entries(self, ref: str, recursive: bool) -> Generator[Entry]:
-        if pin := self._encrypted_pin_to_list(ref):
+        try:
+            guarded = self._guarded(ref)
+            yield from self._walk(self._deadline(), guarded) if recursive else self._rows(LIST, ByRef(guarded))
+        except (errors.Encrypted, errors.NotFound) as error:
+            if (pin := self._pin_behind(ref, error)) is None:
+                raise
             yield from self._unlock(pin).ls(recursive)
-        elif recursive:
-            yield from self._walk(self._deadline(), ref)
-        else:
-            yield from self._rows(LIST, ByRef(ref))
 
     def _walk(self, deadline: Deadline, ref: str, path: str = "", depth: int = 0) -> Generator[Entry]:
         if depth > MAX_TREE_DEPTH:
@@ -125,7 +129,7 @@ class NamesApi(ClientBase):
     def removed(self, *, pattern: str | None = None) -> ResponseStream[Listed, None]:
         """Stream the removed names that can be restored, most recently removed first.
 
-        Each row is the version that `restore` would recover first. `pattern` filters the names by a glob. Objects in
+        Each row is the newest removed version of its name. `pattern` filters the names by a glob. Objects in
         buckets are not included.
         """
         return ResponseStream(_as(Listed, self._pages(PageRequest(PAGE_ROWS, pattern=pattern, removed=True))))
@@ -152,12 +156,13 @@ class NamesApi(ClientBase):
         ref = ref_text(ref)
         if is_link(ref):
             return self._encrypted(ref).stat()
-        if pin := self._encrypted_pin(ref):
-            return self._unlock(pin).stat() if pin.path else pin.stat(self._calls, self._deadline())
         try:
-            return self._call(STAT, ByRef(ref))
-        except errors.Encrypted:
+            return self._call(STAT, ByRef(self._guarded(ref)))
+        except (errors.Encrypted, errors.NotFound) as error:
+            pin = self._pin_behind(ref, error)
+        if pin is None:
             return self._call(STATOBJECT, ByRef(ref))
+        return self._unlock(pin).stat() if pin.path else pin.stat(self._calls, self._deadline())
 
     def room(self) -> Room:
         """Return the cluster's used and free space, and the space still taken by removed files."""
@@ -169,23 +174,34 @@ class NamesApi(ClientBase):
 
     def remove(
         self, ref: Ref, *, keep_last: int = 0, older_than_s: float = 0, dry_run: bool = False, patterns: bool = False,
-        recursive: bool = False,
+        recursive: bool = False, if_version: str | None = None,
     ) -> list[Removed]:
-        """Remove all versions of a name (returned newest first), all pins of a CID, or an object.
+        """Remove all versions of a name (returned newest first), a path in one, all pins of a CID, or an object.
 
-        The `keep_last` newest versions are kept, and so are those stored less than `older_than_s` ago. With `patterns`,
-        a REF that matches no name is tried as a glob, such as `logs/*`. With `recursive`, it is a folder: a name with
-        all names below it, or `s3://BUCKET/PREFIX/`. Raises NotFound.
+        The `keep_last` newest versions are kept, and so are those last stored less than `older_than_s` ago. Both spare
+        tagged ones. With `patterns`, a REF that matches no name is tried as a glob, such as `logs/*`. With `recursive`,
+        it is a folder: a name with all names below it, or `s3://BUCKET/PREFIX/`. Raises NotFound, and Changed if the
+        name's newest version is not `if_version`.
         """
         node_ref = self._node_ref(ref)
-        if not (keep_last or older_than_s or dry_run or recursive):
+        if not (keep_last or older_than_s or dry_run or recursive or if_version):
             try:
                 return self._call(UNPIN, ByRef(node_ref)).removed
             except (errors.NotFound, errors.Unavailable):
                 if not (patterns and is_pattern(node_ref)):
                     raise
-        flags = map(bool, (dry_run, patterns, recursive))
-        return list(self._rows(REMOVE, RemoveRequest(node_ref, int(keep_last), float(older_than_s), *flags)))
+        request = RemoveRequest(
+            node_ref, int(keep_last), float(older_than_s), bool(dry_run), bool(patterns), bool(recursive), if_version
+        )
+        return list(self._rows(REMOVE, request))
+
+    def rename(self, name: str, to: str, *, replace: bool = False, dry_run: bool = False) -> Renamed:
+        """Move all versions of a name, or of each name in a folder, with their dates, tags, expiry and redundancy.
+
+        If `to` ends with a slash, a name moves into that folder. If it exists, Refused is raised, unless `replace` is
+        set: its own versions then become the earlier ones. Raises NotFound.
+        """
+        return self._call(RENAME, RenameRequest(name, to, bool(replace), dry_run=bool(dry_run)))
 
     def snapshot(self, bucket: str) -> Snapshot:
         """Pin a bucket's current contents as a directory named `BUCKET@DATE`. No data is copied.
@@ -197,38 +213,35 @@ class NamesApi(ClientBase):
     def restore(self, ref: Ref, *, dry_run: bool = False, patterns: bool = False) -> list[Restored]:
         """Undo `remove` while the blocks still exist, and replicate those that are under-replicated.
 
-        For a name, the newest removed version is restored. With `patterns`, a REF that matches no name is tried as a
-        glob over removed names (see `removed`). Raises NotFound if nothing was removed or blocks are gone, the latter
-        only after all other names are restored. Also raises TooFewNodes.
+        For a name, all versions that its last removal has taken come back. With `patterns`, a REF that matches no name
+        is tried as a glob over removed names (see `removed`). Raises NotFound if nothing was removed or blocks are
+        gone, the latter only after all other names are restored, and TooFewNodes.
         """
         node_ref, deadline = self._node_ref(ref), self._deadline()
         try:
-            if dry_run:
-                pins = self._pages(PageRequest(PAGE_ROWS, ref=node_ref, removed=True))
-                return [Restored(pin.cid, pin.name) for pin in pins]
-            return self._restore(deadline, node_ref)
+            return self._restore(deadline, node_ref, dry_run)
         except (errors.NotFound, errors.Unavailable):
             removed = (
                 [row for row in self.removed(pattern=node_ref) if row.name] if patterns and is_pattern(node_ref) else []
             )
             if not removed:
                 raise
-        if dry_run:
-            return [Restored(row.cid, row.name) for row in removed]
         restored: list[Restored] = []
         failures: list[errors.P2pfsError] = []
         for row in removed:
             try:
-                restored += self._restore(deadline, row.name)
+                restored += self._restore(deadline, row.name, dry_run)
             except (errors.NotFound, errors.Unavailable) as error:  # other names may still have their blocks
                 failures.append(error)
         if failures:
             raise type(failures[0])(
-                f"{len(restored)} of {len(removed)} names were restored; first failure: {failures[0]}"
+                f"{len(removed) - len(failures)} of {len(removed)} names were restored; first failure: {failures[0]}"
             )
         return restored
 
-    def _restore(self, deadline: Deadline, ref: str) -> list[Restored]:
+    def _restore(self, deadline: Deadline, ref: str, dry_run: bool) -> list[Restored]:
+        if dry_run:
+            return [Restored(pin.cid, pin.name) for pin in self._pages(PageRequest(PAGE_ROWS, ref=ref, removed=True))]
         return self._calls.call(deadline, RESTORE, ByRef(ref)).restored
 
 

@@ -50,7 +50,7 @@ class Item(NamedTuple):
     is_folder: bool = False
     """Whether there are names below it."""
     is_pin: bool = False
-    """Whether the path is a name. Other content cannot be changed."""
+    """Whether the path is a name."""
     files_bytes: int | None = None
     """The size of all files in a pinned directory, if it was listed in its folder."""
     is_encrypted: bool = False
@@ -123,10 +123,12 @@ class Names:
         return item
 
     def children(self, parent: Item) -> list[Item]:
-        """Return the entries, sorted. As in a REF, a name hides the entry of a stored directory at the same path."""
+        """Return the entries, sorted. Raises UsageError if a name and a stored directory differ about one."""
         children = {it.path: it for it in self._entries(parent)}
         for item in self._named(parent.path) if parent.is_folder else ():
             known = children.get(item.path)
+            if known and known.source and item.source and known.source.cid != item.source.cid:
+                self.lookup([item.path])  # the node's refusal names both contents, and the way out
             children[item.path] = known._replace(is_folder=True) if known and not item.is_pin else item
         return sorted(children.values(), key=lambda it: it.path)
 

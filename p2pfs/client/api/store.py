@@ -35,7 +35,8 @@ class StoreApi(BucketsApi):
         exclude_from: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] = (), one_file_system: bool = False,
         strict: bool = True, preserve: bool | None = None, keep: int | None = None, expires_s: float | None = None,
         sha256: bool = True, parity: str | None = None, like: Ref | None = None, rehash: bool = False,
-        on_compare: OnProgress | None = None,
+        on_compare: OnProgress | None = None, tags: str | Sequence[str] = (), if_version: str | None = None,
+        append: bool = False,
     ) -> Stored:
         """Store and pin a file, a directory tree, the rest of a binary file object, or an iterable of bytes.
 
@@ -65,9 +66,14 @@ class StoreApi(BucketsApi):
         `preserve` stores the modes and times of files, directories and symbolic links, which `get` restores. This
         changes the CIDs. None uses the setting in client.ini.
 
-        `keep` retains that many versions of the name: this one and the newest others. One with skipped files never
-        replaces a complete one. `expires_s` removes the pin after that many seconds. With `sha256=False`, a file does
-        not get the name `sha256:HEX`, which requires hashing even its holes.
+        If the name's newest version is the same, it is only confirmed. If the name lies inside a stored directory, that
+        gets a new version. `tags` label the version, for `NAME@TAG`. With `if_version`, the ID of a version or "none",
+        Changed is raised unless that is the newest. With `append`, the source goes to the end of the newest version.
+
+        `keep` retains that many versions of the name: this one and the newest others, and the tagged ones besides. One
+        that is empty or has skipped files never replaces a complete one. `expires_s` removes the version that many
+        seconds after its last store. With `sha256=False`, a file does not get the name `sha256:HEX`, which requires
+        hashing even its holes.
 
         `encrypt` encrypts the content before it leaves this process (docs/ENCRYPTION.md). Pass True, False, None (use
         client.ini) or the source of the key: "link" (the link contains it), "key-file", "passphrase" or "convergent".
@@ -82,7 +88,8 @@ class StoreApi(BucketsApi):
         selection = build_selection(source, exclude, exclude_from, one_file_system, strict, bool(preserve), dry_run)
         options = StoreOptions(
             name or "", replicas, parity, chunker, hash, bool(dry_run), sha256=bool(sha256), keep=keep,
-            expires_s=expires_s
+            expires_s=expires_s, tags=(tags,) if isinstance(tags, str) else tuple(tags), if_version=if_version,
+            append=bool(append),
         )
         progress = (reports := _Reports(progress)).callback
         like = None if like is None else ref_text(like)
@@ -110,6 +117,8 @@ class StoreApi(BucketsApi):
             return self._store_object(source, name, options, encrypt, progress, reuse)
         if (key_source := self._secrets.key_source(encrypt)) is not None:
             _check_encrypted(reuse)
+            if options.append:
+                raise errors.UsageError("encrypted content cannot be appended; store the whole file")
             if key_source == "link" and encrypt is None and name and not options.dry_run:
                 # The caller has not asked for a link, and so means to read this by its name.
                 raise errors.UsageError(
@@ -131,6 +140,8 @@ class StoreApi(BucketsApi):
             raise errors.UsageError("encrypted content cannot be an object: S3 clients could not read it")
         if options.keep is not None or options.expires_s is not None:
             raise errors.UsageError("expiry and version limits of objects are set by a rule of their bucket")
+        if options.tags or options.append or options.if_version is not None:
+            raise errors.UsageError("tags, appends and conditions are for pins; an S3 client has those of objects")
         if options.parity is not None:
             raise errors.UsageError("the parity of objects is a setting of their bucket")
         name = send.object_name(source, name)

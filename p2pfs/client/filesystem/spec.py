@@ -34,14 +34,17 @@ class P2pfsFileSystem(Tree):
     def __init__(
         self, address: str | os.PathLike[str] | Sequence[str] | None = None, *,
         tls_dir: str | os.PathLike[str] | None = None, timeout_s: float | None = None, cluster: str | None = None,
-        failover: bool = True, replicas: int | None = None, parity: str | None = None, keep: int | None = None,
-        expires_s: float | None = None, chunker: str | None = None, encrypt: bool | None = None, **kwargs: Any,
+        failover: bool = True, offline: bool = False, replicas: int | None = None, parity: str | None = None,
+        keep: int | None = None, expires_s: float | None = None, chunker: str | None = None,
+        encrypt: bool | None = None, **kwargs: Any,
     ) -> None:
-        """The first five arguments are those of `Client`, and the others those of `Client.store`."""
+        """The first six arguments are those of `Client`, and the others those of `Client.store`."""
         if secrets := kwargs.keys() & {"passphrase", "key_file"}:  # fsspec would pickle them
             raise errors.Unsupported(f"p2pfs:// takes no {secrets.pop()}; for encrypted content, use Client.open")
         super().__init__(**kwargs)
-        self.client = Client(address, tls_dir=tls_dir, timeout_s=timeout_s, cluster=cluster, failover=failover)
+        self.client = Client(
+            address, tls_dir=tls_dir, timeout_s=timeout_s, cluster=cluster, failover=failover, offline=offline
+        )
         self.client._calls.pool.max_idle = MAX_IDLE
         self.names = Names(self.client)
         self._options = writes.Options(replicas, parity, keep, expires_s, chunker).updated({"encrypt": encrypt})
@@ -73,17 +76,8 @@ class P2pfsFileSystem(Tree):
         if mode not in ("wb", "xb", "ab"):
             raise ValueError(f"mode {mode!r}: a file is read, written or appended to")
         writer = self._writer({path}, mode == "xb", kwargs)
-        old = self._item(path) if mode == "ab" else None
-        if old is not None and old.is_encrypted:
-            raise errors.Encrypted.by_client(path)
-        is_hidden = old is not None and not self._public([old])
-        file = (VersionWriter if autocommit else DeferredWriter)(
-            path, partial(writer.store, path, is_hidden=is_hidden, like=kwargs.get("like"))
-        )
-        if old is not None:
-            with Reader(self, old, {"cache_type": "none"}) as start:
-                shutil.copyfileobj(start, file, self.blocksize)
-        return file
+        store = partial(writer.store, path, like=kwargs.get("like"), append=mode == "ab")
+        return (VersionWriter if autocommit else DeferredWriter)(path, store)
 
     # --- reading -------------------------------------------------------------------------------------
 
@@ -180,8 +174,8 @@ class P2pfsFileSystem(Tree):
                 "client.ini has encrypt = always, and p2pfs:// cannot encrypt; use Client.open, or give the file "
                 "system encrypt=False"
             )
-        writer = writes.Writer(self.client, self._options.updated(given))
-        writer.check(paths, is_exclusive)
+        writer = writes.Writer(self.client, self._options.updated(given), is_exclusive)
+        writer.check(paths)
         return writer
 
     def pipe(self, path: Any, value: Any = None, mode: str = "overwrite", **kwargs: Any) -> None:
@@ -241,7 +235,7 @@ class P2pfsFileSystem(Tree):
             target: (path, Wanted.of(path, item).source) for target, path in pairs.items()
             if (item.type != "directory" if (item := items[path]) else not skips_absent)
         }
-        if same := [target for target, (path, _) in files.items() if target == path]:  # `mv` would then remove it
+        if same := [target for target, (path, _) in files.items() if target == path]:
             raise shutil.SameFileError(f"{same[0]!r} cannot be copied or moved to itself")
         public = self._public(items[path] for path, _ in files.values())
         self._writer(files, False, given).copy({name: (it, path not in public) for name, (path, it) in files.items()})
@@ -251,7 +245,7 @@ class P2pfsFileSystem(Tree):
         self.copy([path1], [path2], **kwargs)
 
     def mv(self, path1: Any, path2: Any, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any) -> None:
-        """Copy files and remove their old names. fsspec would expand `path1` anew, and so remove other files."""
+        """Rename pins, with all their versions. fsspec would expand `path1` anew, and so remove other files."""
         (plan := Plan(self.client)).mv(path1, path2, recursive, maxdepth)
         pairs = [(self._strip_protocol(source), self._strip_protocol(target)) for source, target in plan.pairs]
         plan.names.items(source for source, _ in pairs)
@@ -264,11 +258,13 @@ class P2pfsFileSystem(Tree):
         for path, target in pairs:
             if targets.setdefault(target, path) != path and not (plan.isdir(path) and plan.isdir(targets[target])):
                 raise os_error(errno.EEXIST, target, f"both {targets[target]!r} and {path!r} would be moved there")
-        names = writes.names_of(
-            it for it in sources.values() if it.type != "directory" or maxdepth is None  # or a part may stay behind
-        )
-        self._copy(plan, False, kwargs)
-        writes.remove(self.client, names - targets.keys())
+        whole = (it for it in sources.values() if it.type != "directory" or maxdepth is None)  # or a part may stay
+        names = writes.changeable(self.client, whole)
+        moves = {path: target for path, target in pairs if path in names}
+        if same := [path for path, target in moves.items() if path == target]:
+            raise shutil.SameFileError(f"{same[0]!r} cannot be copied or moved to itself")
+        files = {target for path, target in moves.items() if not plan.isdir(path)}
+        self._writer(files, False, kwargs).move(moves)
 
     def rm(self, path: Any, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Remove names with all their versions. `Client.restore` brings them back."""
@@ -293,7 +289,7 @@ class P2pfsFileSystem(Tree):
                 doomed += tree.names.below(item, maxdepth, only_names=True)
         if maxdepth is not None and (whole := [it for it in doomed if it.source and it.type == "directory"]):
             raise os_error(errno.EACCES, whole[0].path, "a stored directory is removed as a whole, without maxdepth")
-        writes.remove(self.client, writes.names_of(doomed))
+        writes.remove(self.client, writes.changeable(self.client, doomed))
 
 
 class _DeferredWrite:

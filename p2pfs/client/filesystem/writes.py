@@ -1,4 +1,4 @@
-"""Writes, copies and removes pins for the file system. Stored directories, dates and CIDs are read-only."""
+"""Writes, copies, moves and removes pins for the file system. Versions by their dates or CIDs are read-only."""
 
 import contextlib
 import errno
@@ -12,6 +12,7 @@ from typing import IO, Any, NamedTuple
 
 from p2pfs import errors
 from p2pfs.base.batched import batched_by_weight
+from p2pfs.catalog.history import NONE
 from p2pfs.client.api.pin_tree import Item, Names, Source, os_error
 from p2pfs.client.client import Client
 from p2pfs.client.filesystem.reads import THREADS
@@ -22,13 +23,14 @@ from p2pfs.client.upload.receipts import Stored
 from p2pfs.formats.source_notes import parents
 from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.local.file_selection import FileSelection, is_private
-from p2pfs.pins.batch_verbs import PUTPINS, SmallPin, SmallPinOptions
-from p2pfs.pins.verbs import STORE, UNPIN, ByRef, StoreOptions
+from p2pfs.pins.batch_verbs import PUTPINS, Found, SmallPin, SmallPinOptions
+from p2pfs.pins.verbs import RENAME, STORE, UNPIN, ByRef, RenameRequest, StoreOptions
 from p2pfs.protocol import object_batch
 from p2pfs.protocol.block_batch import BATCH_BYTES
 from p2pfs.protocol.verbs import MAX_SMALL
 
-_READ_ONLY = "this is part of a stored directory, or a version by its date or CID, and cannot be changed"
+_READ_ONLY = "this lies below a file, or is a version by its date, tag or CID, and cannot be changed"
+_PART_OF_VERSION = "this is a version by its date, tag or CID, or a part of one, and cannot be changed"
 _MIN_WEIGHT = BATCH_BYTES / (object_batch.MAX_ITEMS - 1.5)
 """The least that a file weighs, so that a batch has room for its options."""
 
@@ -52,33 +54,39 @@ class Options(NamedTuple):
 class Writer:
     """Changes names with one set of options. An operation checks all its paths before it changes any."""
 
-    def __init__(self, client: Client, options: Options) -> None:
-        self._client, self._options = client, options
+    def __init__(self, client: Client, options: Options, is_exclusive: bool = False) -> None:
+        """If it `is_exclusive`, it only creates files. Of several that race for one, the others get FileExistsError."""
+        self._client, self._options, self._is_exclusive = client, options, is_exclusive
 
-    def check(self, paths: Collection[str], is_exclusive: bool = False) -> None:
-        """Raise OSError unless each path can be a file. A name below another one would hide a part of that."""
+    def check(self, paths: Collection[str]) -> None:
+        """Raise OSError unless each path can be a file."""
         for path in paths:
             if not path:
                 raise os_error(errno.EISDIR, path)
             if any(it in paths for it in parents(path) if it):
                 raise os_error(errno.ENOTDIR, path)
-        for path, found in Names(self._client).lookup(paths, is_certain=is_exclusive).items():
-            if is_exclusive and (found.cid or found.is_folder):
+        for path, found in Names(self._client).lookup(paths, is_certain=False).items():
+            if self._is_exclusive and (found.cid or found.is_folder):
                 raise os_error(errno.EEXIST, path)
-            if found.root is not None and (found.inside or not found.is_name):
+            is_below_file = found.inside and not found.is_in_directory
+            if found.root is not None and (is_below_file or not found.is_name):
                 raise os_error(errno.EACCES, path, _READ_ONLY)
             if found.type != "file" and (found.cid or found.is_folder):
                 raise os_error(errno.EISDIR, path)
 
-    def store(self, name: str, source: str | IO[bytes], is_hidden: bool = False, **more: Any) -> Stored:
-        """Store one file whose path was checked. A stream that `is_hidden` counts as a private file."""
-        if is_hidden:
-            vars(source)["is_private"] = True
-        return self._client.store(source, name=name, encrypt=False, preserve=False, **self._options._asdict(), **more)
+    def store(self, name: str, source: str | IO[bytes], **more: Any) -> Stored:
+        """Store one file whose path was checked."""
+        options: dict[str, Any] = self._options._asdict() | more | {"if_version": NONE if self._is_exclusive else None}
+        try:
+            return self._client.store(source, name=name, encrypt=False, preserve=False, **options)
+        except errors.Changed:
+            raise os_error(errno.EEXIST, name) from None
 
     def write(self, files: Mapping[str, bytes | str]) -> Iterator[str]:
         """Store contents and local files under their checked names. Yield each name that is done."""
         sizes = {name: _size(it) for name, it in files.items()}
+        if self._is_exclusive:  # each has a condition, and so a request of its own
+            sizes = dict.fromkeys(files, math.inf)
         small = batched_by_weight(
             (it for it in files if sizes[it] <= MAX_SMALL), lambda it: max(sizes[it], _MIN_WEIGHT), BATCH_BYTES
         )
@@ -126,19 +134,45 @@ class Writer:
             notes.send(out, options, selection)
             out.end()
 
+    def move(self, targets: Mapping[str, str]) -> None:
+        """Rename pins with all their versions. A name that is both a source and a target makes way first."""
+        left, rounds = dict(targets), []
+        while ready := {name: to for name, to in left.items() if to not in left}:
+            rounds.append(ready)
+            left = {name: to for name, to in left.items() if name not in ready}
+        if left:
+            raise os_error(errno.EEXIST, next(iter(left)), "names cannot change places; move one of them aside first")
+        found = Names(self._client).lookup([*targets, *targets.values()], is_certain=False)
+        for name, to in targets.items():
+            if _directory_above(name, found[name]) != _directory_above(to, found[to]):
+                raise os_error(errno.EACCES, to, "nothing can be moved into a stored directory or out of one; copy it")
+        for ready in rounds:
+            _run(partial(self._move, name, to, found[to]) for name, to in ready.items())
 
-def names_of(items: Iterable[Item]) -> set[str]:
-    """Return the names whose removal removes the items. Other content must go with the pin above it."""
-    by_path = {it.path: it for it in items}
+    def _move(self, name: str, to: str, target: Found) -> None:
+        replaces = target.cid is not None and not target.inside
+        self._client._call(RENAME, RenameRequest(name, to, replaces=True, is_exact=True))
+        if replaces and self._options.keep is not None:  # programs save by moving a new file over the old one
+            self._client.remove(PIN_SCHEME + to, keep_last=self._options.keep)
+
+
+def _directory_above(path: str, found: Found) -> str | None:
+    return path.removesuffix(found.inside) if found.is_in_directory else None
+
+
+def changeable(client: Client, items: Iterable[Item]) -> set[str]:
+    """Return the names, and the paths in stored directories, whose removal or move takes all the items along."""
+    by_path = {it.path: it for it in items if it.source is not None}
     names = {path for path, it in by_path.items() if it.is_pin}
-    for path, item in by_path.items():
-        if item.source is not None and not item.is_pin and names.isdisjoint(parents(path)):
-            raise os_error(errno.EACCES, path, _READ_ONLY)
-    return names
+    entries = [path for path in by_path.keys() - names if by_path.keys().isdisjoint(parents(path))]
+    for path, found in Names(client).lookup(entries, is_certain=False).items():
+        if not found.is_name:
+            raise os_error(errno.EACCES, path, _PART_OF_VERSION)
+    return names.union(entries)
 
 
 def remove(client: Client, names: Iterable[str]) -> None:
-    """Remove names with all their versions."""
+    """Remove names with all their versions, and entries of stored directories."""
     def unpin(name: str) -> None:
         with contextlib.suppress(errors.NotFound):  # another worker was first
             client._call(UNPIN, ByRef(PIN_SCHEME + name))

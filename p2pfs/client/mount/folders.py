@@ -25,9 +25,11 @@ ENCRYPTED_PIN = "a client has encrypted it; get or mount it by its own name or l
 
 def pin_nodes(blocks: Blocks, pins: Sequence[FolderEntry], mtime_ns: int | None = None) -> list[Node]:
     """Return the nodes of pins. Without `mtime_ns`, each has the time of its store."""
-    plain = [(pin.cid, mtime_ns or _created_ns(pin), pin.size) for pin in pins if pin.cid and not pin.is_encrypted]
-    nodes = iter(stored_nodes(blocks, plain))
-    return [Unreadable(ENCRYPTED_PIN) if pin.is_encrypted else next(nodes) for pin in pins]
+    refusals = [ENCRYPTED_PIN if pin.is_encrypted else pin.error for pin in pins]
+    readable = (pin for pin, refusal in zip(pins, refusals, strict=True) if not refusal)
+    roots = [(pin.cid, mtime_ns or _created_ns(pin), pin.size) for pin in readable if pin.cid]
+    nodes = iter(stored_nodes(blocks, roots))
+    return [Unreadable(refusal) if refusal else next(nodes) for refusal in refusals]
 
 
 def _created_ns(entry: FolderEntry) -> int:

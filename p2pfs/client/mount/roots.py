@@ -128,8 +128,12 @@ class _Versions(Refreshed):
         versions = self._blocks.remote.ask(self._of_object) if self._bucket else list(_pins(self._blocks, self._name))
         versions.reverse()  # a new version must not take an older one's name
         children: dict[bytes, Node] = {}
+        shown_ms = 0
         for version, node in zip(versions, content_nodes(self._blocks, versions, bool(self._bucket)), strict=True):
-            seconds, milliseconds = divmod(round(version.created * 1000), 1000)
+            created_ms = round(version.created * 1000)
+            is_same_second = created_ms // 1000 == shown_ms // 1000  # the dates of pins are no finer
+            shown_ms = max(created_ms, shown_ms + 1) if is_same_second else created_ms
+            seconds, milliseconds = divmod(shown_ms, 1000)
             date = time.strftime(f"%Y-%m-%dT%H%M%S.{milliseconds:03}Z", time.gmtime(seconds)).encode()
             children[mounted_name(date, str(version.cid).encode() if date in children else b"")] = node
         return FixedDirectory(Attributes(0), children)

@@ -13,15 +13,17 @@ from p2pfs import errors
 from p2pfs.client.rpc.deadline import Deadline
 from p2pfs.client.rpc.known_roots import KnownRoots
 from p2pfs.client.rpc.routes import NodeLost, Route
-from p2pfs.cluster.features import explain_unknown_verb
+from p2pfs.cluster.features import Feature, explain_unknown_verb
 from p2pfs.net.client_connection import Connection, connect, split_address
 from p2pfs.net.timeouts import TimeLimits
 from p2pfs.protocol import wire
-from p2pfs.protocol.hello import HELLO, Greeting
+from p2pfs.protocol.hello import HELLO, Greeting, Hello
 lazy from p2pfs.access.verbs import LIMIT
+lazy from p2pfs.catalog.verbs import CUT_OFF
 lazy from p2pfs.client.rpc import known_nodes
 lazy from p2pfs.client.rpc.failure_detection import Watchdog, first_to_answer
 lazy from p2pfs.client.rpc.known_nodes import KnownNodes
+lazy from p2pfs.client.rpc.offline_reads import OfflineReads
 lazy from p2pfs.net.bulk_tls import BodyThreads
 lazy from p2pfs.net.tls import client_context_from_dir
 lazy from p2pfs.protocol.limits import Limit
@@ -39,6 +41,10 @@ MAX_TLS_AGE_S = 60.0
 """Maximum age for reusing a TLS connection, so that long-running programs reauthenticate with current certificates."""
 MAX_IDLE = 4
 """Maximum number of idle connections."""
+CUT_OFF_S = 30.0
+"""For so long, a client does not return to a node that has said that it is cut off."""
+MAX_CUT_OFF = 4
+"""If more nodes say so, it is the client that is on the wrong side."""
 SOCKET_NAME = "control.sock"
 SYSTEM_SOCKET = "/run/p2pfs/control.sock"
 
@@ -173,7 +179,7 @@ class Pool:
     With TLS, it turns to another node if this one fails, and stays there (docs/internals/FAILOVER.md).
     """
 
-    def __init__(self, address: str, tls_dir: str | None, failover: bool = True) -> None:
+    def __init__(self, address: str, tls_dir: str | None, failover: bool = True, is_offline: bool = False) -> None:
         """Raises UsageError for HOST:PORT without a certificate directory, or for a list with anything else."""
         self.is_local = is_socket_path(address)
         named = [address] if self.is_local else _split(address)
@@ -194,6 +200,10 @@ class Pool:
         self._known: KnownNodes | None = None
         if failover and tls_dir is not None and not self.is_local:
             self._known = known_nodes.KnownNodes(named, tls_dir)
+        self._node_release: str | None = None
+        self._offline = OfflineReads() if is_offline else None
+        self._cut_off_at: dict[str, float] = {}
+        """When each node last said that it lacks the pins of other members."""
         self._handshake_s: dict[str, float] = {}
         self._is_closed = False
         self._reset()
@@ -233,12 +243,20 @@ class Pool:
         """
         return self._borrow(deadline, route, _Abort())
 
+    def node_has(self, feature: Feature, deadline: Deadline) -> bool:
+        """Return whether the node that was last connected to has a feature. It connects if that has not happened."""
+        if self._node_release is None:
+            self._release(self._open(deadline, Route.REPEATABLE, _Abort()))
+        return feature.is_in(self._node_release or "")
+
     @contextlib.contextmanager
     def _borrow(self, deadline: Deadline, route: Route, abort: _Abort) -> Iterator[Connection]:
         pooled = self._acquire(route) or self._open(deadline, route, abort)
         pooled.timeouts.deadline = deadline
         try:
             with abort.watching(pooled.connection), self._watching(pooled, route):
+                if self._offline is not None:
+                    self._offline.announce(pooled.connection)
                 yield pooled.connection
         except errors.P2pfsError as error:
             if error.is_fatal or pooled.connection.is_broken:
@@ -252,6 +270,9 @@ class Pool:
             is_in_doubt = route is not Route.FIRST and _is_connection_failure(error)
             if is_in_doubt and self._is_lost(pooled.address, deadline, abort):
                 raise NodeLost(f"the node at {pooled.address} has failed ({error})") from None
+            is_cut_off = route is Route.REPEATABLE and isinstance(error, errors.Unavailable) and CUT_OFF in str(error)
+            if is_cut_off and self._leave(pooled.address, deadline, abort):
+                raise NodeLost(f"the node at {pooled.address} is cut off ({error})") from None
             raise
         except BaseException:
             # After Ctrl-C, or if the caller stopped reading, the state of the connection is unknown.
@@ -272,6 +293,31 @@ class Pool:
             with contextlib.suppress(errors.P2pfsError):  # with nowhere to go, the request's own error or wait counts
                 self._release(self._open(deadline, Route.REPEATABLE, abort))
         return address != self._current
+
+    def _leave(self, address: str, deadline: Deadline, abort: _Abort) -> bool:
+        """Turn from a node that is cut off to one that has not said so lately. Return whether there is one."""
+        def check(failures: dict[str, Exception]) -> None:
+            abort.check()
+            deadline.wait_s()
+
+        now = time.monotonic()
+        self._cut_off_at[address] = now
+        cut_off = {other for other, at in list(self._cut_off_at.items()) if now - at < CUT_OFF_S}
+        others = [other for other in self._known.addresses if other not in cut_off] if self._known else []
+        if not others or len(cut_off) > MAX_CUT_OFF:
+            return False
+        losers = _Abort()
+        try:
+            pooled = first_to_answer(
+                others, lambda other: self._open_at(other, deadline, losers, is_patient=False), check, 0.0
+            )
+        except errors.P2pfsError:
+            return False
+        finally:
+            losers.set()
+        self._turn(address, pooled, f"the node at {address} is cut off")
+        self._release(pooled)
+        return True
 
     def _acquire(self, route: Route) -> PooledConnection | None:
         self._reset_after_fork()
@@ -327,17 +373,17 @@ class Pool:
         finally:
             losers.set()
         if pooled.address != current:
-            self._turn(current, pooled)
+            self._turn(current, pooled, f"no node answers at {current}")
         return pooled
 
-    def _turn(self, lost: str, to: PooledConnection) -> None:
+    def _turn(self, lost: str, to: PooledConnection, reason: str) -> None:
         with self._lock:
             if self._current != lost:  # another thread was first
                 return
             self._current, idle, self._idle = to.address, self._idle, []
         for pooled in idle:
             pooled.close()
-        logging.getLogger("p2pfs.client").warning("p2pfs: no node answers at %s; going on at %s", lost, to.address)
+        logging.getLogger("p2pfs.client").warning("p2pfs: %s; going on at %s", reason, to.address)
 
     def _open_at(self, address: str, deadline: Deadline, abort: _Abort, is_patient: bool = True) -> PooledConnection:
         timeouts, begin = ClientTimeouts(), time.monotonic()
@@ -350,7 +396,7 @@ class Pool:
             connection.reset_on_close()
             with abort.watching(connection):
                 greeting = Greeting(wire.VERSION, "client", self._instance, int(time.time() * 1000))
-                connection.request(HELLO.name, *greeting)
+                self._node_release = wire.decode_body(Hello, connection.request(HELLO.name, *greeting)).release
                 connection.on_root = self.roots.add
                 if self.limit is not None:
                     connection.call(LIMIT, self.limit)

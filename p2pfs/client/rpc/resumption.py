@@ -6,6 +6,7 @@ from typing import Any
 
 from p2pfs import errors
 from p2pfs.formats.ipld.cid import CID
+from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.pins.verbs import READ, ReadRange
 from p2pfs.protocol.verbs import Verb
 
@@ -89,7 +90,7 @@ def resumption[Request, Response](verb: Verb[Request, Response], request: Reques
 
 
 def is_cid(ref: str) -> bool:
-    """Return whether a REF is a bare CID, whose content cannot change."""
+    """Return whether a REF is a CID without a path, whose content cannot change."""
     with contextlib.suppress(errors.BadCid):
-        return bool(CID.parse(ref))
+        return bool(CID.parse(ref.removeprefix(PIN_SCHEME)))
     return False

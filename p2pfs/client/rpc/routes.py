@@ -22,15 +22,16 @@ class Route(enum.Enum):
 
 
 ROUTES = dict.fromkeys((
-    "BLOCK", "CHUNKS", "DU", "DUMP", "ENCRYPTS", "EXPLAIN", "EXPORT", "FOLDER", "KEYS list", "LIST", "LISTOBJECTS",
-    "LOOKUP", "MIRRORS list", "MISSING", "NOTES", "OBJECTKEY", "PAGE", "PEERS", "PINS", "PREVIOUS", "PROVE", "PUTPINS",
-    "RANGES", "READ", "READS", "RESOLVE", "ROOM cluster", "SHARES list", "STAT", "STATOBJECT", "STATUS", "TOKEN",
-    "VERSIONS", "GRANTS", "CHANGES", "FIND",
+    "BLOCK", "CHANGES", "CHUNKS", "DU", "DUMP", "ENCRYPTS", "EXPLAIN", "EXPORT", "FIND", "FOLDER", "GRANTS",
+    "KEYS list", "LIST", "LISTOBJECTS", "LOOKUP", "MIRRORS list", "MISSING", "NOTES", "OBJECTKEY", "OVERLAPS", "PAGE",
+    "PEERS", "PINS", "PREVIOUS", "PROVE", "PUTPINS", "RANGES", "READ", "READS", "RESOLVE", "ROOM cluster",
+    "SHARES list", "STAT", "STATOBJECT", "STATUS", "TOKEN", "VERSIONS",
 ), Route.REPEATABLE) | dict.fromkeys((
     "APPLY", "CONFLICTS discard", "CONFLICTS list", "CONFLICTS restore", "CONVERT", "CREATEBUCKET", "DELETEBUCKET",
     "FORGET", "GRANT", "KEYS create-restricted", "KEYS remove", "KMS export", "KMS exported", "KMS import", "KMS list",
     "KMS new", "KMS rebind", "KMS remove", "KMS rotate", "LEADER", "LINKOBJECT", "LINKOBJECTS", "LOAD", "MIRRORS",
-    "PARITY", "PUTOBJECTS", "RAISE", "REMOVE", "RESTORE", "REVOKE", "SHARES new", "SHARES revoke", "SNAPSHOT", "UNPIN",
+    "PARITY", "PUTOBJECTS", "RAISE", "REMOVE", "RENAME", "RESTORE", "REVOKE", "SHARES new", "SHARES revoke", "SNAPSHOT",
+    "UNPIN",
 ), Route.ONCE)
 """Any other verb stays at the first node, which is the safe choice for a new one."""
 

@@ -24,7 +24,7 @@ from p2pfs.client.upload.receipts import Stored, parse_receipt
 from p2pfs.formats.crypt import attributes, directory_index, keys, root_header, segments
 from p2pfs.formats.crypt.directory_index import IndexRow
 from p2pfs.formats.crypt.links import EncryptedLink
-from p2pfs.formats.crypt.notes import NONCE_BYTES, seal
+from p2pfs.formats.crypt.notes import seal
 from p2pfs.formats.crypt.segments import KEY_BYTES, PREFIX_BYTES, SALT_BYTES, Cipher, Segment
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.formats.ipld.directory import quote_name
@@ -149,7 +149,7 @@ def _finish(
     out: RequestStream[Any], options: StoreOptions, sent: tuple[StreamKey, int], selection: FileSelection
 ) -> Stored:
     root, size = sent
-    seal_notes = partial(seal, root.key, os.urandom(NONCE_BYTES), secret=root.wrapping_secret)
+    seal_notes = partial(seal, root.key, secret=root.wrapping_secret, is_empty=size == 0)
     notes.send(out, options, selection, seal_notes)
     stored = parse_receipt(out.end(), selection)
     return stored._replace(size=size, sha256=None, link=str(root.link(stored.cid)))

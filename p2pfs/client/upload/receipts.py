@@ -55,6 +55,12 @@ class Stored(NamedTuple):
     """The other bytes, which the cluster had already."""
     better_chunker: str | None = None
     """A chunker with which this version would have shared most of its space with the previous one."""
+    version: str | None = None
+    """The ID of the name's version, for `NAME@ID` and `if_version`."""
+    is_unchanged: bool = False
+    """Whether that version was the newest already, and is now confirmed."""
+    directory: str | None = None
+    """The stored directory in which the name lies, if any. `version` is then one of that."""
 
 
 def parse_receipt(receipt: Receipt, selection: FileSelection, top: bytes = b"") -> Stored:

@@ -74,10 +74,13 @@ def store(
         events = scan(path, selection) if calls.pool.is_local else seen.of(scan(path, selection))
         return _store_path(calls, path, events, options, deadline, progress, selection, reuse)
 
-    # A version is a name with a CID, so the same content is the same version.
-    return repeat.upload(
-        path, selection, send, lambda: has_no_commit(options) or seen.matches(scan(path, selection.fresh_copy()))
-    )
+    def is_harmless() -> bool:
+        """The same content only confirms its version. But an append would be doubled, and a condition would fail."""
+        if has_no_commit(options):
+            return True
+        return not options.append and options.if_version is None and seen.matches(scan(path, selection.fresh_copy()))
+
+    return repeat.upload(path, selection, send, is_harmless)
 
 
 def has_no_commit(options: StoreOptions) -> bool:
@@ -103,7 +106,7 @@ def _prepare(
     calls: Calls, options: StoreOptions, reuse: ReuseOptions, deadline: Deadline, is_compared: bool
 ) -> tuple[StoreOptions, Previous | None]:
     """Complete the options. If the source `is_compared`, also return what with."""
-    previous = None
+    previous, is_compared = None, is_compared and not options.append
     if is_compared or reuse.like is not None or reuse.default_chunker is not None:
         name = reuse.object_name or options.name
         query = PreviousQuery(name, reuse.like, options.chunker, options.hash, reuse.default_chunker)
@@ -230,11 +233,9 @@ def regular_file_fd(file: IO[bytes]) -> int | None:
 
 
 def record_file_object(selection: FileSelection, file: IO[bytes]) -> None:
-    """Record the mode of an open regular file. What comes from a pipe has none to lose, unless it says so."""
+    """Record the mode of an open regular file. What comes from a pipe has none to lose."""
     if (raw := _raw_file(file)) is not None and stat.S_ISREG(mode := os.fstat(raw.fileno()).st_mode):
         selection.record_mode(b"", mode)
-    elif getattr(file, "is_private", False) is True:
-        selection.record_mode(b"", stat.S_IFREG | 0o600)
 
 
 def _raw_file(file: IO[bytes]) -> io.FileIO | None:

@@ -74,6 +74,7 @@ class Membership:
         self.revivals = 0
         """How often it has overruled a report that it was dead, or may have without hearing of it."""
         self._since_boot_s, self._ran_at = since_boot_s, since_boot_s()
+        self._pauses = 0
         self._may_be_dead = False
         """Whether it was reported dead, has paused or has lost a member in this incarnation."""
         self.id_conflicts = 0
@@ -87,6 +88,8 @@ class Membership:
         self._broadcasts = Broadcasts()
         self._probe_order = ProbeOrder(rng)
         self._probing: set[str] = set()
+        self._detoured: set[str] = set()
+        """The members whose last probe was answered only through others."""
         self._burst = 0
         """Remaining probes to send at the burst interval because they carry a refutation."""
         self._sync_soon: list[str] = []
@@ -179,6 +182,10 @@ class Membership:
         # A member that restarted quickly has also missed probes and then spoken, but in a new incarnation.
         return [member for member in rows if member is not None and self._table.has_missed_probe(member)]
 
+    def has_broken_link(self) -> bool:
+        """Return whether some member is up, but neither it nor this node can connect to the other."""
+        return any(id in self._table.reachable and not self._reaches_us_only(id) for id in self._detoured)
+
     def _reaches_us_only(self, id: str) -> bool:
         round_s = self._table.size * self.timing.probe_interval_s
         return self._table.reaches_us_only(self._now, id, SILENT_ROUNDS * round_s)
@@ -221,6 +228,7 @@ class Membership:
         """Record that the member answered a probe in time."""
         self._advance(now)
         self._probing.discard(id)
+        self._detoured.discard(id)
         self._health.record_ack(rtt_s)
         self._table.record_contact(now, id, rtt_s)
 
@@ -244,6 +252,7 @@ class Membership:
         """Record that an indirect probe reached the member."""
         self._advance(now)
         self._probing.discard(id)
+        self._detoured.add(id)
         unconfirmed = self._unconfirmed.get_probing(id)
         changes = self._apply(now, unconfirmed.row, id) if unconfirmed else []
         self._unconfirmed.drop(id)
@@ -391,7 +400,14 @@ class Membership:
 
     def _note_pause(self) -> None:
         before, self._ran_at = self._ran_at, self._since_boot_s()
-        self._may_be_dead |= self._ran_at - before > LONG_PAUSE_S and not self.is_alone
+        paused_s = 0.0 if self.is_alone else self._ran_at - before
+        self._may_be_dead |= paused_s > LONG_PAUSE_S
+        self._pauses += paused_s > self.timing.stall_s
+
+    def interruptions(self) -> int:
+        """Return how often others may have failed to reach this node. A pause counts from the moment that it ends."""
+        self._note_pause()
+        return self._pauses + self.refutations
 
     def _advance(self, now: float) -> None:
         """Advance the clock and detect a local stall, during which missing responses say nothing about other members.

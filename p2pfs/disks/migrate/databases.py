@@ -16,7 +16,7 @@ _PIN_COLUMNS = {"expires": "INTEGER", "coding": "TEXT", "notes": "TEXT"}
 
 
 def add_pin_columns(db: sqlite3.Connection) -> None:
-    """Add the optional fields of a pin that a catalog lacks. Earlier releases can still use the file."""
+    """Add the optional fields of a pin that a catalog of schema 1 may lack."""
     present = {row[1] for row in db.execute("PRAGMA table_info(pins)")}
     for column, kind in _PIN_COLUMNS.items():
         if column not in present:

@@ -37,6 +37,11 @@ class Profile(NamedTuple):
     """Measure a directory by its encoded block. If False, count only names and CIDs, as older Kubo did."""
     is_fixed: bool = True
 
+    @property
+    def hash_name(self) -> str:
+        """The option value for `hash_code`."""
+        return next(name for name, code in HASHES.items() if code == self.hash_code)
+
     def with_chunk(self, chunk_bytes: int) -> Profile:
         """Return this profile with a different fixed leaf size."""
         return self._replace(chunk_bytes=chunk_bytes, min_leaf_bytes=chunk_bytes, max_leaf_bytes=chunk_bytes)

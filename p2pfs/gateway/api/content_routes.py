@@ -20,7 +20,7 @@ from p2pfs.gateway.api.route_types import ApiCall, Parameter, Route, StreamedRow
 from p2pfs.gateway.common.error_status import error_response
 from p2pfs.gateway.common.file_names import escaped
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.common.upload_body import UploadBody, check_plain_body, conditional_write, expected_sha256
+from p2pfs.gateway.common.upload_body import UploadBody, check_plain_body, checked_condition, expected_sha256
 from p2pfs.gateway.http.conditional import (
     Unsatisfiable,
     Validators,
@@ -140,9 +140,9 @@ def put(call: ApiCall) -> Response:
     request, node, name = call.ctx.request, call.ctx.node, call.path_arg
     check_plain_body(request)
     sha256 = expected_sha256(request, call.query.pop("sha256", None))
-    with conditional_write(request, node, name) as check:
-        upload = UploadBody(request.environ["wsgi.input"], sha256, check)
-        stored = node.uploads.store_chunks(upload.chunks, _store_options(call)._replace(name=name))
+    options = _store_options(call)._replace(name=name, if_version=checked_condition(request, node, name))
+    upload = UploadBody(request.environ["wsgi.input"], sha256)
+    stored = node.uploads.store_chunks(upload.chunks, options)
     return Response(dump_json(encode(stored)), 201, {"ETag": f'"{stored.cid}"'}, content_type="application/json")
 
 
@@ -154,7 +154,7 @@ def import_car(call: ApiCall) -> Imported:
 
 
 def _store_options(call: ApiCall) -> StoreOptions:
-    options = {**call.query, "role": call.ctx.role}
+    options = {**call.query, "role": call.ctx.role, "author": call.ctx.node.author}
     if "parity" in options:  # in a query, an unescaped plus sign is a space
         options["parity"] = options["parity"].replace(" ", "+")
     return StoreOptions(**options)
@@ -162,8 +162,8 @@ def _store_options(call: ApiCall) -> StoreOptions:
 
 def remove(call: ApiCall) -> list[Removed]:
     """Remove the pins that the REF names, subject to If-Match and If-None-Match."""
-    with conditional_write(call.ctx.request, call.ctx.node, path_ref(call)):
-        return call.ctx.node.remove(call.path_arg)
+    if_version = checked_condition(call.ctx.request, call.ctx.node, path_ref(call))
+    return call.ctx.node.remove(call.path_arg, if_version=if_version)
 
 
 def restore(call: ApiCall) -> list[Restored]:
@@ -296,7 +296,7 @@ _ROUTES = (
         "restore/{ref}",
         STORE,
         restore,
-        "undo a removal while the blocks still exist; for a name, restores its newest version",
+        "undo a removal while the blocks still exist; for a name, its last removal",
         list[Restored],
     ),
     Route(

@@ -11,6 +11,8 @@ from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.ledger.rows import MAX_ORIGIN_CHARS, Origin
 from p2pfs.pins.gateway_verbs import BROWSE, BrowsedPage, BrowseRequest, Scan
 
+TOKEN_ID_CHARS = 8
+
 
 class Checks(ABC):
     """What a caller may do with buckets and objects. Nothing has a default, so no check can be forgotten."""
@@ -89,6 +91,12 @@ class CallerNode(NodeClient):
         if principal.access_key or principal.user:
             address = (request.remote_addr or "")[:MAX_ORIGIN_CHARS]
             self.origin = Origin("", principal.access_key, address, user=principal.user)
+
+    @property
+    def author(self) -> str:
+        """What a new version says about who has stored it."""
+        principal = self.principal
+        return principal.user or principal.access_key or f"token {principal.id[:TOKEN_ID_CHARS]}"
 
     def browse(self, scan: Scan, bucket: str = "", state: str = "live") -> BrowsedPage:
         """Return what the caller may list of a page of pins or of a bucket's objects."""

@@ -30,6 +30,7 @@ STATUS: dict[type[errors.P2pfsError], int] = {
     errors.TooBig: 413,
     errors.Interrupted: 400,
     ConditionFailed: 412,
+    errors.Changed: 412,
 }
 ERROR_TOKEN = "p2pfs.error"
 """The WSGI environ key for the name of the error with which a request was refused."""

@@ -18,7 +18,7 @@ from p2pfs.gateway.common.ttl_cache import MAX_STALE_S, TtlCache
 from p2pfs.gateway.http.streaming import Read
 from p2pfs.ledger.rows import Origin
 from p2pfs.net.bulk_tls import BodyThreads
-from p2pfs.pins.gateway_verbs import FIND_PIN, ExactPin
+from p2pfs.pins.gateway_verbs import FIND_PIN, VersionOf
 from p2pfs.pins.verbs import PAGE, RESOLVE, ByRef, ListedPin, PageRequest
 from p2pfs.protocol.limits import Limit
 
@@ -78,6 +78,13 @@ class NodeClient(Client):
     def _encrypted_pin(self, ref: str) -> None:
         """A gateway never decrypts with the keys of the user that it runs as. The node refuses an encrypted name."""
 
+    def _guarded(self, ref: str) -> str:
+        return ref
+
+    def _pin_behind(self, ref: str, error: errors.P2pfsError) -> None:
+        if not isinstance(error, errors.Encrypted):
+            raise error
+
     def is_encrypted_cid(self, ref: str) -> bool:
         """Return whether a REF begins with the CID of a pin that a client has encrypted. The node serves those."""
         try:
@@ -131,6 +138,6 @@ class NodeClient(Client):
         page = self._call(PAGE, PageRequest(limit, after or None, name, is_removed))
         return page.pins, page.next
 
-    def one_pin(self, name: str, cid: CID) -> ListedPin | None:
-        """Return the pin with exactly this name and root, if it is live or can be restored."""
-        return next(iter(self._call(FIND_PIN, ExactPin(name, cid))), None)
+    def one_pin(self, name: str, version: str) -> ListedPin | None:
+        """Return the version of a name with this ID or CID, if it is live or can be restored."""
+        return next(iter(self._call(FIND_PIN, VersionOf(name, version))), None)

@@ -5,25 +5,23 @@ import binascii
 import contextlib
 import hashlib
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from werkzeug.wrappers import Request
 
 from p2pfs import errors
+from p2pfs.catalog.history import NONE
 from p2pfs.formats.version_refs import PIN_SCHEME
 from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.http.body import Body, Decoder, gather
 from p2pfs.gateway.http.conditional import ConditionFailed, Validators, failed_precondition
 from p2pfs.gateway.http.threads_and_buffers import compute
 from p2pfs.net.pacing.sending import Chunks
-from p2pfs.pins.verbs import PAGE, PageRequest
+from p2pfs.pins.batch_verbs import LOOKUP, Paths
 from p2pfs.protocol import wire
 
 DIGEST = re.compile(r"(?:^|[,\s])sha-256=:([0-9A-Za-z+/]{43}=):", re.IGNORECASE)
 """Matches the SHA-256 entry in `Content-Digest` and `Repr-Digest` (RFC 9530)."""
-
-_locked_names: set[str] = set()
-"""The names that have a conditional write in progress."""
 
 
 class UploadBody:
@@ -119,32 +117,20 @@ def expected_sha256(request: Request, from_query: str | None) -> str | None:
     return next(iter(digests), None)
 
 
-@contextlib.contextmanager
-def conditional_write(request: Request, node: NodeClient, name: str) -> Iterator[Callable[[], None]]:
-    """Check the preconditions on a name, and reject other conditional writes to it in this process during the block.
+def checked_condition(request: Request, node: NodeClient, name: str) -> str | None:
+    """Check `If-Match` and `If-None-Match` against a name. Raises ConditionFailed.
 
-    Yields a function that raises ConditionFailed if `If-Match` or `If-None-Match` no longer holds.
+    Returns the `if_version` with which the node sees to it that they still hold when it makes the change.
     """
     if "If-Match" not in request.headers and "If-None-Match" not in request.headers:
-        yield lambda: None
-        return
+        return None
     if not (name := name.removeprefix(PIN_SCHEME)):
         raise errors.UsageError("a conditional request requires a name")
-
-    def check() -> None:
-        newest = next(iter(node.transport.call(PAGE, PageRequest(1, name=name)).pins), None)
-        cid = "" if newest is None else str(newest.cid)
-        failed = failed_precondition(request.headers, Validators(cid) if cid else None, is_read=False)
-        if failed == "If-None-Match":
-            raise ConditionFailed(f"{name!r} already exists: {cid}")
-        if failed is not None:
-            raise ConditionFailed(f"{name!r} is {cid or 'not there'}, which does not match If-Match")
-
-    if name in _locked_names:
-        raise ConditionFailed(f"another request is storing {name!r}")
-    _locked_names.add(name)
-    try:
-        check()
-        yield check
-    finally:
-        _locked_names.discard(name)
+    (found,) = node.transport.calls.rows(node.transport.deadline(), LOOKUP, Paths([name], is_certain=False))
+    cid = str(found.cid) if found.cid and found.is_name else ""
+    failed = failed_precondition(request.headers, Validators(cid) if cid else None, is_read=False)
+    if failed == "If-None-Match":
+        raise ConditionFailed(f"{name!r} already exists: {cid}")
+    if failed is not None:
+        raise ConditionFailed(f"{name!r} is {cid or 'not there'}, which does not match If-Match")
+    return found.version if cid else NONE

@@ -108,7 +108,7 @@ class _Plan:
         if row.kind == "pin":
             if not self._is_pinned(row):
                 return
-            self._pins.append((pin_name(row), str(row.cid) if row.version or not pin_name(row) else None))
+            self._pins.append((pin_name(row), row.version or (None if pin_name(row) else str(row.cid))))
         elif row.version or row.path.startswith(BY_CID) or (place := lookup.in_pin(self._node, row.path)) is None:
             raise errors.Refused(f"{row.path[:200]!r} is part of a version, which cannot be changed")
         else:
@@ -119,7 +119,7 @@ class _Plan:
         """Any content can be opened by its CID, but only an unnamed pin is deleted by it."""
         if row.removed or pin_name(row):
             return not row.removed
-        pin = row.cid and self._node.one_pin("", row.cid)
+        pin = row.cid and self._node.one_pin("", str(row.cid))
         return pin is not None and pin.until is None
 
     def _add_object(self, row: FileRow, bucket: str, key: str) -> None:
@@ -159,7 +159,7 @@ class _Plan:
             return self._node.transport.call(UNPINS, UnpinRequest([], dry_run=True)) if self._pins else None
         until = None
         for name, changes in self._entries.items():
-            self._node.transport.call(REPIN, RepinRequest(name, "admin", changes=changes))
+            self._node.transport.call(REPIN, RepinRequest(name, "admin", changes=changes, author=self._node.author))
         for start in range(0, len(self._pins), PINS_PER_REQUEST):
             until = self._node.transport.call(
                 UNPINS, UnpinRequest(self._pins[start : start + PINS_PER_REQUEST], dry_run=False)

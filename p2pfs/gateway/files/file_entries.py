@@ -59,6 +59,11 @@ class FileRow(NamedTuple):
     removed: bool = False
     until: float | None = None
     """For a removed pin, the Unix time until which it can be restored."""
+    author: str | None = None
+    """Who has stored this version of a pin."""
+    tags: tuple[str, ...] = ()
+    forked: bool = False
+    """Whether the next version was stored without knowledge of this one."""
     encryption: str | None = None
     """For an encrypted object, `AES256`, `aws:kms` or `SSE-C`; for a pin, `client`. `cid` then gives the ciphertext."""
     change: str | None = None
@@ -135,8 +140,8 @@ def pin_row(node: NodeClient, name: str, pin: ListedPin) -> FileRow:
     cid, is_removed = pin.cid, pin.until is not None
     path = name or f"{BY_CID}{cid}"
     row = FileRow(
-        "", "", "", "pin", pin.size, pin.created, cid, pin.versions, str(cid) if is_removed else None,
-        removed=is_removed, until=pin.until,
+        "", "", "", "pin", pin.size, pin.created, cid, pin.versions, (pin.version or str(cid)) if is_removed else None,
+        removed=is_removed, until=pin.until, author=pin.author, tags=pin.tags, forked=pin.is_forked,
     )
     if pin.encrypted:
         return as_encrypted(path, row)

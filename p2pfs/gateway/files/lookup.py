@@ -81,7 +81,7 @@ def in_pin(node: CallerNode, path: str) -> InPin | None:
         size = node.resolve(root).size if cid.is_leaf and not inner else None
         row = entry_row(node, f"{BY_CID}{cid}", cid, size)._replace(kind="pin")
         return InPin(as_encrypted(f"{BY_CID}{cid}", row) if node.is_encrypted_cid(root) else row, inner)
-    found = None
+    found, is_overlap = None, False
     for end in (it for it in range(1, min(len(name), MAX_NAME_BYTES) + 1) if name[it : it + 1] in ("", "/")):
         entries = node.browse(Scan("", 1, begins=name[:end], is_recursive=True))[0]
         if not entries:
@@ -89,7 +89,10 @@ def in_pin(node: CallerNode, path: str) -> InPin | None:
         if entries[0].pin and entries[0].key == name[:end] and name[end:] != "/":  # `a//` is not the pin `a`
             pin = pin_row(node, name[:end], entries[0].pin)
             if pin.type == "folder" or name[:end] == name_in(path):
-                found = InPin(pin, name[end + 1 :])
+                is_overlap, found = found is not None, InPin(pin, name[end + 1 :])
+    if is_overlap:
+        with contextlib.suppress(errors.NotFound):
+            node.resolve(PIN_SCHEME + name)  # the node refuses a path that has two contents
     return found
 
 
@@ -141,7 +144,7 @@ def find(node: CallerNode, path: str, version: str = "") -> FileRow:
             obj = Backend(node).object(place.bucket.name, place.key, version)
             row = object_row(place.bucket.name, obj, node.ledger.stamp_ms()) if obj.cid else None
     elif version:
-        row = _pin_version(node, path, CID.parse(version))
+        row = _pin_version(node, path, version)
     elif (row := _pinned_entry(node, path)) is None and ask_others(node, path):
         row = _pinned_entry(node, path)
     if row is None:
@@ -149,10 +152,10 @@ def find(node: CallerNode, path: str, version: str = "") -> FileRow:
     return row._replace(version=version or None)
 
 
-def _pin_version(node: CallerNode, path: str, root: CID) -> FileRow | None:
+def _pin_version(node: CallerNode, path: str, version: str) -> FileRow | None:
     place = in_pin(node, path)
     if place is not None and place.inner:
-        return entry_at(node, place, root)
+        return entry_at(node, place, CID.parse(version))
     name = name_in(path) if place is None else pin_name(place.pin)
-    pin = node.one_pin(name, root)
+    pin = node.one_pin(name, version)
     return pin_row(node, name, pin) if pin and not (pin.until and node.principal.is_anonymous) else None

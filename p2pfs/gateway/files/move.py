@@ -22,7 +22,8 @@ from p2pfs.gateway.files import lookup, selection
 from p2pfs.gateway.files.file_entries import BY_CID, FileRow, file_path, is_folder, last_segment, name_in, pin_name
 from p2pfs.gateway.files.object_copy import NEEDS_CUSTOMER_KEY, ObjectCopy
 from p2pfs.gateway.http.conditional import ConditionFailed
-from p2pfs.pins.gateway_verbs import REPIN, RepinRequest, Scan
+from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
+from p2pfs.pins.verbs import RENAME, RenameRequest
 from p2pfs.s3_formats.access import policies
 from p2pfs.s3_formats.checks import check_key
 from p2pfs.s3_formats.error_codes import S3Error
@@ -156,7 +157,8 @@ class _Plan:
 
     def apply(self) -> None:
         for pin, changes in self._entries.items():
-            self._node.transport.call(REPIN, RepinRequest(pin_name(pin), "admin", changes=changes, base=pin.cid))
+            request = RepinRequest(pin_name(pin), "admin", changes=changes, base=pin.cid, author=self._node.author)
+            self._node.transport.call(REPIN, request)
         for row, step in self._steps:
             with self._or_skip(row):
                 step()
@@ -215,19 +217,12 @@ class _Plan:
             yield f"The moved objects get the redundancy of {copy.to_bucket}, which survives fewer losses."
 
     def _add_pin(self, row: FileRow, target: str) -> None:
-        node, place = self._node, lookup.in_pin(self._node, file_path(target))
+        node = self._node
         if target.startswith((SCHEME, BY_CID)):
             raise errors.Refused(f"the name of a pin cannot begin with {SCHEME} or {BY_CID}")
-        if place and place.inner:
-            if lookup.entry_at(node, place):
-                raise errors.Refused(f"{target!r} already exists")
-            if self._request.to.startswith(place.pin.path) and not row.path.startswith(place.pin.path):
-                raise errors.Refused(f"a pin cannot become part of the stored directory {pin_name(place.pin)!r}")
-        if row.type == "folder" and node.browse(Scan(f"{target}/", 1))[0]:  # those pins would hide its entries
-            raise errors.Refused(f"{target!r} already exists")
-        rename = RepinRequest(pin_name(row), "admin", to=target)
-        node.transport.call(REPIN, rename._replace(dry_run=True))
-        self._steps.append((row, partial(node.transport.call, REPIN, rename)))
+        rename = RenameRequest(pin_name(row), target, is_exact=True)
+        node.transport.call(RENAME, rename._replace(dry_run=True))
+        self._steps.append((row, partial(node.transport.call, RENAME, rename)))
 
     def _add_entry(self, row: FileRow, target: str) -> None:
         source, place = lookup.in_pin(self._node, row.path), lookup.in_pin(self._node, file_path(target))

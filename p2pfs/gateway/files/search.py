@@ -51,7 +51,7 @@ def _row(match: Match, folder: str) -> FileRow:
         row = FileRow("", f"{path}/", "folder", "prefix")
     else:
         row = described_row(path, match.type, match.size, match.cid)._replace(
-            kind="pin" if match.ref == str(match.version) else "entry", modified=match.created,
-            version=None if match.is_current else str(match.version),
+            kind="pin" if match.ref == str(match.root) else "entry", modified=match.created,
+            version=None if match.is_current else str(match.root),
         )
     return row._replace(name=path.removeprefix(folder))

@@ -10,6 +10,7 @@ from werkzeug.wrappers import Request
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME
 from p2pfs.buckets.rows import Object
+from p2pfs.catalog.history import NONE
 from p2pfs.client.rpc.request_stream import RequestStream
 from p2pfs.client.upload.changing_files import SMALL_BYTES
 from p2pfs.client.upload.receipts import Stored, parse_receipt
@@ -116,11 +117,13 @@ def _into_pins(node: CallerNode, body: UploadBody, path: str, role: str, may_rep
         place = None
     for segment in place.inner.split("/") if place and place.inner else ():
         check_name(segment.encode("utf-8", "surrogateescape"))
-    options = StoreOptions(name, role=role) if place is None else StoreOptions(pinned=False, sha256=False)
+    options = StoreOptions(name, role=role, author=node.author, if_version=None if may_replace else NONE)
+    if place is not None:
+        options = StoreOptions(pinned=False, sha256=False)
     stored = store_tar(body, node, options) if is_folder(path) else node.uploads.store_chunks(body.chunks, options)
     if place is not None:
         name = pin_name(place.pin)
-        node.transport.call(REPIN, RepinRequest(name, role, changes=[(place.inner, stored.cid)]))
+        node.transport.call(REPIN, RepinRequest(name, role, changes=[(place.inner, stored.cid)], author=node.author))
     return Uploaded(path, 1, stored.size, stored.cid, name)
 
 

@@ -60,7 +60,7 @@ def _of_object(node: CallerNode, place: lookup.InBucket, position: str, limit: i
 
 def _of_pin(node: CallerNode, name: str, is_removed: bool, position: str, limit: int) -> Page:
     pins, following = node.versions_page(name, limit, position, is_removed)
-    return [pin_row(node, name, it)._replace(version=str(it.cid)) for it in pins], following
+    return [pin_row(node, name, pin)._replace(version=pin.version or str(pin.cid)) for pin in pins], following
 
 
 def _of_entry(node: CallerNode, place: lookup.InPin, position: str, limit: int) -> Page:
@@ -69,7 +69,7 @@ def _of_entry(node: CallerNode, place: lookup.InPin, position: str, limit: int) 
     changes = node.transport.calls.rows(node.transport.deadline(), CHANGES, request)
     rows = [
         described_row(place.pin.path + place.inner, change.type, change.size, change.cid)._replace(
-            version=str(change.version), modified=change.created, removed=change.cid is None, change=change.change
+            version=str(change.root), modified=change.created, removed=change.cid is None, change=change.change
         )
         for change in changes
     ]
@@ -115,11 +115,13 @@ def recover(node: CallerNode, request: RecoverRequest, role: str, is_dry_run: bo
         if row.kind == "object":
             _recover_object(node, backend, row, is_copy=bool(request.version))
         elif row.kind == "pin":
-            node.transport.call(REPIN, RepinRequest(pin_name(row), role, version=row.cid))
-        elif (place := lookup.in_pin(node, row.path)) and pin_name(place.pin):
+            version = row.version or str(row.cid)
             node.transport.call(
-                REPIN, RepinRequest(pin_name(place.pin), role, changes=[(place.inner, None), (place.inner, row.cid)])
+                REPIN, RepinRequest(pin_name(row), role, version, undoes=not request.version, author=node.author)
             )
+        elif (place := lookup.in_pin(node, row.path)) and pin_name(place.pin):
+            changes = [(place.inner, None), (place.inner, row.cid)]
+            node.transport.call(REPIN, RepinRequest(pin_name(place.pin), role, changes=changes, author=node.author))
         else:
             raise errors.Refused(f"{row.path[:200]!r} is part of a version, which cannot be changed")
     examples = [row.path for row in rows[: selection.EXAMPLES]]

@@ -22,7 +22,7 @@ from p2pfs.gateway.common.caller_node import CallerNode
 from p2pfs.gateway.files import download, entry_sources
 from p2pfs.gateway.files.entry_sources import all_rows, decode_cursor, encode_cursor
 from p2pfs.gateway.files.file_entries import EncryptedRow, FileRow
-from p2pfs.gateway.share.link_lookup import path_in
+from p2pfs.gateway.share.link_lookup import path_in, without_withheld
 from p2pfs.gateway.share.pages import Item, Total
 from p2pfs.shares.verbs import Opened
 
@@ -64,8 +64,8 @@ def page_of_rows(
             node, _directory(folder), entry_sources.Filter(), start, ROWS_PER_PAGE
         )
     else:
-        (bucket, prefix), wanted = _place(folder), entry_sources.Filter(is_recursive=is_recursive)
-        rows, following = entry_sources.names(node, bucket, prefix, wanted, prefix + start, ROWS_PER_PAGE)
+        _, prefix = _place(folder)
+        rows, following = _names(node, folder, is_recursive, prefix + start, ROWS_PER_PAGE)
         following = following and following.removeprefix(prefix)
     return rows, None if following is None else encode_cursor("", following)
 
@@ -86,8 +86,13 @@ def as_archive(request: Request, node: CallerNode, folder: Opened, name: str) ->
 
 def rows_below(node: CallerNode, folder: Opened) -> Iterator[FileRow]:
     """Return the pins or objects at any depth, by name. A stored directory is a single row."""
-    everything = partial(entry_sources.names, node, *_place(folder), entry_sources.Filter(is_recursive=True))
-    return all_rows(everything) if folder.cid is None else iter([_directory(folder)])
+    return all_rows(partial(_names, node, folder, True)) if folder.cid is None else iter([_directory(folder)])
+
+
+def _names(node: CallerNode, folder: Opened, is_recursive: bool, position: str, limit: int) -> entry_sources.Page:
+    wanted = entry_sources.Filter(is_recursive=is_recursive)
+    rows, following = entry_sources.names(node, *_place(folder), wanted, position, limit)
+    return without_withheld(node, folder, rows), following
 
 
 def _directory(folder: Opened) -> FileRow:

@@ -1,16 +1,15 @@
 """Handles CHANGES and FIND: decides which names and versions a request is about."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import chain, islice
 
 from p2pfs import errors
 from p2pfs.buckets.names import SCHEME, is_utf8
 from p2pfs.catalog import pin_versions
-from p2pfs.catalog.anti_entropy import AntiEntropy
+from p2pfs.catalog.freshness import Freshness
 from p2pfs.catalog.pins import MAX_NAME_BYTES, Pin
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
-from p2pfs.config import Config
 from p2pfs.content.fetch_block import Fetcher
 from p2pfs.formats.ipld.cid import begins_with_cid
 from p2pfs.formats.version_refs import PIN_SCHEME
@@ -31,8 +30,7 @@ NAMES_PER_READ = 200
 class SearchHandlers:
     """For a limited caller, `catalog` and `resolver` know only its names, and so only its roots are ever read."""
 
-    config: Callable[[], Config]
-    anti_entropy: AntiEntropy
+    freshness: Freshness
     fetcher: Fetcher
     catalog: ReplicatedCatalog
     resolver: Resolver
@@ -42,7 +40,7 @@ class SearchHandlers:
     def changes(self, session: Session, request: ChangesRequest) -> ChangesEnd:
         """Send the changes of a path, newest first. A whole list that would be empty is NotFound."""
         if not request.limit:
-            self.anti_entropy.catch_up()
+            self.freshness.require_current()
         name, inner = request.name, request.path
         if not name:
             path = _without_scheme(request.path)
@@ -54,6 +52,9 @@ class SearchHandlers:
             following = changes.send(pin_versions.live(self.catalog, name), request.start)
         if results.is_empty and not request.limit:
             self._confirm_absence()
+            newest = self.catalog.run(self.catalog.catalog.find_name, name) if name else None
+            if newest is not None and newest.is_encrypted:
+                raise errors.Encrypted(f"{name!r} is encrypted, so no node can tell when a path in it has changed")
             reason = f"no version of {name!r} has this path" if name else "no pin has this name"
             raise errors.NotFound(f"{request.path[:200]!r}: {reason}")
         results.flush()
@@ -64,7 +65,7 @@ class SearchHandlers:
         """Send the matches, by name and then from the newest version to the oldest."""
         pattern, within = PathPattern(request.pattern), _without_scheme(request.within).rstrip("/")
         if not request.limit:
-            self.anti_entropy.catch_up()
+            self.freshness.require_current()
         results = Results(session.part, self.fetcher.branch, request.limit)
         search = NameSearch(results, pattern, self.reach.follow, f"{within}/" if within else "")
         following = search.send(self._targets(within, request), request.after)
@@ -75,7 +76,7 @@ class SearchHandlers:
 
     def _confirm_absence(self) -> None:
         """Raise Unavailable if members that are away may know more. A page only shows what this node knows."""
-        self.anti_entropy.require_witnesses(self.config().cluster.write_quorum)
+        self.freshness.require_witnesses()
 
     def _name_above(self, path: str) -> str:
         """Return the name that a path is or lies in, or "". As in a REF, a CID wins, and then the longest name."""

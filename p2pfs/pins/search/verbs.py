@@ -47,7 +47,7 @@ class PathChange(NamedTuple):
     change: Literal["added", "changed", "removed"]
     created: int
     """The date of that version, as Unix time in seconds."""
-    version: CID
+    root: CID
     """The root of that version."""
     type: str | None = None
     """`file`, `directory` or `symlink`. This and the following fields are None if the path was removed."""
@@ -93,7 +93,7 @@ class Match(NamedTuple):
 
     path: str
     type: str
-    """`file`, `directory`, `symlink`, or `folder` for a folder of names, which has no size, CID, date or version."""
+    """`file`, `directory`, `symlink`, or `folder` for a folder of names, which has no size, CID, date or root."""
     ref: str
     """A REF that gets exactly this, whatever is stored later. That of a folder is its path with a slash."""
     size: int | None = None
@@ -101,7 +101,7 @@ class Match(NamedTuple):
     cid: CID | None = None
     created: int | None = None
     """The date of the newest version that has it so, as Unix time in seconds. None for a version given by its CID."""
-    version: CID | None = None
+    root: CID | None = None
     """The root of that version."""
     is_current: bool = True
     """False if a later version has changed or removed it."""

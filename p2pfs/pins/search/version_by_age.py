@@ -2,8 +2,8 @@
 
 from p2pfs.buckets.names import is_utf8
 from p2pfs.catalog.pins import MAX_NAME_BYTES
-from p2pfs.catalog.reader import PinSearch
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
+from p2pfs.catalog.search import PinSearch
 from p2pfs.formats.version_refs import AgedRef, DatedRef
 
 PAGE = 1000

@@ -360,12 +360,41 @@ def test_she_writes_nowhere_else(site: Site, name: str) -> None:
         site.alice.import_car(io.BytesIO(car.header([])), name=name)
 
 
+def test_a_writer_of_a_path_cannot_replace_what_others_read_in_its_directory(site: Site) -> None:
+    site.admin.grant("carol", site.nodes.folder / "carol", write="team/a/", expires_s=HOUR)
+    path = "team/a/hidden"
+    with site.client("carol") as carol:
+        for options in ({}, {"append": True}):
+            with pytest.raises(errors.Forbidden):
+                carol.store(io.BytesIO(b"hers"), name=path, **options)
+        with pytest.raises(errors.Forbidden):
+            fsspec.filesystem("p2pfs", address=carol.address, tls_dir=site.nodes.folder / "carol").pipe(path, b"hers")
+        site.admin.rename("team", "aside")
+        carol.store(io.BytesIO(b"hers"), name=path)
+        carol.remove(path)
+        site.admin.rename("aside", "team")
+        for change in (lambda: carol.restore(path), lambda: carol.rename(path, "team/a/other")):
+            with pytest.raises(errors.Forbidden):
+                change()
+    assert b"".join(site.admin.read(path)) == SECRET
+
+
+def test_her_links_to_guesses_do_not_tell_what_he_has_stored(site: Site) -> None:
+    links = []
+    for number, guess in enumerate((b"wrong", SECRET, b"also wrong")):
+        links.append(site.alice.share(site.alice.store(io.BytesIO(guess), name=f"nlp/guess-{number}").cid))
+        assert http_request(links[-1].url).status == 200
+        site.alice.remove(f"nlp/guess-{number}")
+    assert [http_request(link.url).status for link in links] == [404] * 3
+
+
 def test_what_she_may_only_read_stays(site: Site) -> None:
     alice = site.alice
     site.admin.store(io.BytesIO(b"withdrawn"), name="datasets/gone")
     site.admin.remove("datasets/gone")
     for call in (
         lambda: alice.remove("datasets/set"), lambda: alice.remove("datasets/set", dry_run=True),
+        lambda: alice.rename("datasets/set", "nlp/taken"), lambda: alice.rename("nlp/tree", "datasets/tree"),
         lambda: alice.remove("datasets/*", patterns=True), lambda: alice.restore("datasets/gone"),
         lambda: alice.restore("datasets/gone", dry_run=True), lambda: alice.share("datasets/set"),
     ):
@@ -419,7 +448,7 @@ def test_tokens_and_links_reach_no_further_and_end_no_later(site: Site) -> None:
 
 ADMITTED_VERBS = (
     "HELLO PEERS TOKEN SHARES STORE IMPORT PREVIOUS MISSING CHUNKS RANGES READ READS BLOCK PROVE EXPORT RESOLVE STAT "
-    "LIST NOTES PINS PAGE VERSIONS FOLDER UNPIN REMOVE RESTORE LOOKUP PUTPINS DU CHANGES FIND"
+    "LIST NOTES PINS PAGE VERSIONS FOLDER UNPIN REMOVE RESTORE LOOKUP PUTPINS DU CHANGES FIND RENAME OFFLINE"
 )
 ADMITTED_FROM_GATEWAYS = "SEND BROWSE REPIN UNPINS"
 ADMITTED_ROUTES = (

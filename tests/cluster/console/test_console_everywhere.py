@@ -203,15 +203,18 @@ def test_a_folder_of_a_stored_directory_is_restored(page: ProxiedPage) -> None:
     assert page.files.get("content", f"{top}gone/a").body == b"a"
 
 
-def test_a_deletion_tells_that_a_restore_brings_back_one_version_of_a_pin(page: ProxiedPage) -> None:
+def test_undo_brings_back_all_versions_of_a_pin(page: ProxiedPage) -> None:
     top = f"versions-{page.driver.name}/"
-    for content in (b"1", b"2"):
+    for content in (b"1", b"2", b"3", b"4", b"5"):
         page.files.put(f"{top}a", content)
     page.open(f"files?path={top}")
     page.press("Delete: a")
-    page.confirm("Only the newest version")
-    page.files.post("recover", f"{top}a")
-    assert [it["removed"] for it in page.files.rows(f"{top}a", "history")] == [False, True]
+    page.confirm("5 versions")
+    page.press("Undo")
+    page.press("Details and versions: a")
+    rows = page.files.rows(f"{top}a", "history")
+    assert [row["removed"] for row in rows] == [False] * 5
+    page.wait_text(".versions", f"by {rows[0]['author']}")
 
 
 def test_a_deletion_promises_nothing_for_the_files_that_it_has_not_checked(page: ProxiedPage) -> None:

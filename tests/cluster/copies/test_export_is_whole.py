@@ -150,7 +150,7 @@ def test_a_later_export_brings_the_later_version(site, tmp_path):
             new.node.cli("s3", "import", str(dump))
             assert versions(new, "notes")[0] == content
         new.node.cli("s3", "import", str(dumps[1]))
-        assert versions(new, "notes") == [b"first", b"second"]
+        assert versions(new, "notes") == [b"first", b"second", b"first"]
 
 
 def test_so_does_one_that_has_only_that_version(site, tmp_path):

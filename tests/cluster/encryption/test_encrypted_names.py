@@ -226,10 +226,9 @@ def test_fsspec_neither_reads_nor_appends(node, client, pins, top):
         for action in actions:
             with pytest.raises(errors.Encrypted):
                 action(path)
-    with pytest.raises(errors.Encrypted):
-        fs.open(f"{top}/file", "ab")
-    with pytest.raises(PermissionError):  # as in any stored directory
-        fs.open(f"{top}/tree/index", "ab")
+    for path in (f"{top}/file", f"{top}/tree/index"):
+        with pytest.raises(errors.Refused, match="encrypted"), fs.open(path, "ab") as file:
+            file.write(b"plain")
     with pytest.raises(errors.Encrypted):
         fs.get(top, "all", recursive=True)
     assert len(list(client.versions(f"{top}/file"))) == 1
@@ -301,5 +300,30 @@ def test_the_console_adds_nothing_to_an_encrypted_directory(client, pins, top):
     change = "added", client.store([b"plain"]).cid
     with pytest.raises(errors.Encrypted):
         client._call(REPIN, RepinRequest(f"{top}/tree", "admin", changes=[change]))
-    client._call(REPIN, RepinRequest(f"{top}/tree", "admin", to=f"{top}/renamed"))
+    client.rename(f"{top}/tree", f"{top}/renamed")
     assert content(client, f"{top}/renamed/docs/diary") == SECRET
+
+
+def test_a_convergent_file_that_is_stored_again_is_confirmed(client, top):
+    first, second = (client.store("home/docs/diary", name=top, encrypt="convergent") for _ in range(2))
+    assert (second.version, second.is_unchanged) == (first.version, True)
+
+
+@pytest.mark.parametrize("kind", ["key-file", "convergent"])
+@pytest.mark.parametrize("make_empty", [Path.touch, Path.mkdir])
+def test_empty_ciphertext_pushes_out_no_backup(client, top, kind, make_empty):
+    good = client.store("home", name=top, encrypt=kind)
+    make_empty(Path("empty"))
+    empty = client.store("empty", name=top, encrypt=kind, keep=1)
+    assert [version.cid for version in client.versions(top)] == [empty.cid, good.cid]
+    assert Path(client.get(top, "copy")).exists()
+
+
+def test_nothing_is_added_to_an_encrypted_pin(client, pins, top):
+    for name, options in ((f"{top}/file", {"append": True}), (f"{top}/tree/new", {})):
+        with pytest.raises(errors.Refused, match="encrypted"):
+            client.store([b"plain"], name=name, **options)
+    client.store("home", name=f"{top}/open")
+    with pytest.raises(errors.Refused, match="encrypted"):
+        client.store("home/index", name=f"{top}/open/secret", encrypt="key-file")
+    assert len(list(client.pins(pattern=f"{top}/*"))) == 4

@@ -41,6 +41,6 @@ def test_every_interface_takes_an_age(cluster: Cluster, tmp_path: Path, monkeypa
     assert api.request("DELETE", "files/work@0s").status == 400
     refusal = node.cli("rm", "work@0s", check=False)
     assert refusal.returncode == errors.UsageError.exit_code
-    (date,) = re.findall(r"work@\d{4}-[^']*", refusal.stderr)
-    assert str(cid) in node.cli("rm", date).stdout
+    (exact,) = re.findall(r"work@[0-9a-f]{16}", refusal.stderr)
+    assert str(cid) in node.cli("rm", exact).stdout
     assert node.cli("restore", "work@0s", check=False).returncode == errors.UsageError.exit_code

@@ -111,7 +111,9 @@ def test_the_command_line(client: Client, node: Node) -> None:
 
 def test_versions_by_short_cid_and_date(client: Client, node: Node) -> None:
     write("old", {"mark": b"dated"})
-    first, second = client.store("old", name="logs/a").cid, client.store("new", name="logs/a").cid
+    first = client.store("old", name="logs/a").cid
+    time.sleep(1)  # a date includes all of its second
+    second = client.store("new", name="logs/a").cid
     client.store("old", name="twin")
     created = list(client.history("logs/a"))[-1].created
     date = time.strftime("logs/a@%Y-%m-%dT%H:%M:%SZ", time.gmtime(created))

@@ -87,8 +87,10 @@ def test_get_of_a_folder_writes_through_no_link(client: Client, tmp_path: Path) 
     (outside := tmp_path / "outside").mkdir()
     (tree := tmp_path / "tree").mkdir()
     (tree / "link").symlink_to(outside)
-    client.store(tree, name="trap/dir")
     store(client, {"trap/dir/link/x": b"x"})
+    client.remove("trap/dir/link/x")
+    client.store(tree, name="trap/dir")
+    client.restore("trap/dir/link/x")
     assert len(client.get_folder("trap/", tmp_path / "copy").left_out) == 1
     client.remove("trap/dir")
     assert len(client.get_folder("trap/", tmp_path / "copy", update=True).left_out) == 1

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.all_verbs import send_raw
 from devtools.harness.cluster import Node
 from devtools.harness.mirror import NAME, Site
 from p2pfs import Client, errors
@@ -154,7 +153,7 @@ def test_notes_survive_rename_restore_and_a_mirror(client: Client, tmp_path: Pat
     tree = make("tree", "a", ".env")
     with Site(tmp_path / "source") as source, Site(tmp_path / "mirror") as mirror:
         source.client.store(tree, name="first", exclude=".env")
-        send_raw(source.client, "REPIN", body={"role": "admin"} | {"name": "first", "to": "second"})
+        source.client.rename("first", "second")
         source.client.remove("second")
         source.client.restore("second")
         mirror.node.cli("mirror", "add", f"--credentials={source.grant()}", NAME, source.address)

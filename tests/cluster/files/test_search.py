@@ -81,7 +81,7 @@ def test_find_searches_names_directories_and_versions(client: Client, cluster: C
     assert [line.split()[1:] for line in found("--versions", "thesis", "lab/work/text")] == [
         [str(match.size), "older", "lab/work/text/thesis.md", match.ref] for match in (large, first)
     ]
-    assert [match.ref for match in client.find("thesis", f"{first.version}/text")] == [first.ref]
+    assert [match.ref for match in client.find("thesis", f"{first.root}/text")] == [first.ref]
     assert found("plan", "lab/work@2200-01-01Z") == ["lab/work@2200-01-01Z/text/plan.md"]
 
 

@@ -37,16 +37,14 @@ def text(client: Client, ref: str) -> str:
     return b"".join(client.read(ref)).decode()
 
 
-def test_remove_name_then_restore_versions_newest_first(client: Client) -> None:
+def test_a_removed_name_is_restored_whole(client: Client) -> None:
     old, middle, new = store(client, "a", "a1", "a2", "a3")
     removed = client.remove("a")
     assert [str(one.cid) for one in removed] == [new, middle, old]
     assert all(one.until is not None and one.created is not None and one.until > one.created for one in removed)
     with pytest.raises(errors.NotFound):
         client.stat("a")
-    for cid in (new, middle, old):
-        assert [str(one.cid) for one in client.restore("a")] == [cid]
-        assert text(client, "a") == "a3", "it means the newest version, whatever comes back"
+    assert [str(one.cid) for one in client.restore("a")] == [new, middle, old]
     assert [str(pin.cid) for pin in client.versions("a")] == [new, middle, old]
     assert [str(one.cid) for one in client.restore("a")] == [new], "nothing is left to do"
 
@@ -61,18 +59,18 @@ def test_remove_and_restore_version_by_cid(client: Client) -> None:
 
 
 def test_restored_version_does_not_supersede_newer_one(client: Client) -> None:
-    store(client, "c", *"0123456789", "c1")  # their dates run ahead of the clock
+    store(client, "c", *"0123456789", "c1")
     client.remove("c")
     store(client, "c", "c2")
     client.restore("c")
     assert text(client, "c") == "c2"
-    assert len(list(client.versions("c"))) == 2
+    assert len(list(client.versions("c"))) == 12
 
 
 def test_versions_stored_in_a_burst_keep_their_order(client: Client) -> None:
     cids = store(client, "burst", *map(str, range(100)))
     dates = [it.created for it in client.versions("burst")]
-    assert dates == sorted(dates, reverse=True) and dates[0] <= time.time() + 60
+    assert dates == sorted(dates, reverse=True) and dates[0] <= time.time()
     for removed in ([99], [99, 98], [95, 97, 96]):
         for call in (client.remove, client.restore):
             for number in removed:
@@ -178,10 +176,10 @@ def test_list_and_restore_removed_names_by_pattern(client: Client, node: Node) -
         client.restore("o/*")
 
     preview = node.cli("restore", "--dry-run", "o/*").stdout
-    assert sorted(preview.splitlines()) == sorted(f"{one.cid}  {one.name}" for one in listed)
+    assert sorted(line.split()[1] for line in preview.splitlines()) == ["o/1", "o/1", "o/2", "o/[2]"]
     assert len(list(client.removed(pattern="o/*"))) == 3, "nothing was changed"
     assert [one.name for one in client.restore("o/[2]", patterns=True)] == ["o/[2]"], "a name is no pattern"
-    assert sorted(one.name for one in client.restore("o/*", patterns=True)) == ["o/1", "o/2"]
+    assert sorted(one.name for one in client.restore("o/*", patterns=True)) == ["o/1", "o/1", "o/2"]
     assert [text(client, name) for name in ("o/1", "o/2", "o/live")] == ["new", "2", "new"]
     assert len(list(client.versions("o/live"))) == 1, "a pattern means names that are gone"
     with pytest.raises(errors.NotFound):

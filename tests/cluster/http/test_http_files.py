@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import urlencode
@@ -92,8 +93,10 @@ def test_parallel_uploads_into_a_stored_directory_all_arrive(files: Files) -> No
 
 def test_objects_are_sorted_counted_and_updated_as_pins_are(files: Files) -> None:
     for folder in ("counted/", files.bucket("counted", versioning="Enabled")):
-        for name, data in (("a", b"1"), ("b", b"2"), ("b", b"33"), ("b", b"444")):
-            files.put(folder + name, data)
+        files.put(f"{folder}a", b"1")
+        time.sleep(1)  # a pin's date is in seconds
+        for data in (b"2", b"33", b"444"):
+            files.put(f"{folder}b", data)
         for order in ("size", "modified"):
             assert [(it["name"], it["versions"]) for it in files.rows(folder, order=order, limit=1)] == [
                 ("b", 3), ("a", 1),
@@ -148,8 +151,10 @@ def test_odd_names_affect_only_themselves(files: Files) -> None:
     assert files.get("content", f"{odd}d/good").status == 200
     files.post("recover", f"ipfs://{cid}")
     assert files.rows("", search=cid)
-    files.put("slashes/", tar_of({"a": b"1"}))
     files.json("PUT", "files/slashes//x", b"1", 201)
+    files.json("DELETE", "files/slashes//x")
+    files.put("slashes/", tar_of({"a": b"1"}))
+    files.json("POST", "restore/slashes//x")
     assert files.post("delete", "slashes//")["examples"] == ["slashes//x"]
     files.post("delete", "", status=400)
     assert files.get("folder", "", after="!").status == 400
@@ -192,3 +197,12 @@ def test_a_changed_directory_keeps_its_parity_and_attributes(tmp_path: Path) -> 
         assert [(it["cid"] == str(first.cid), it["removed"]) for it in api.rows("tree/", "history")] == [
             (False, False), (True, True),
         ]
+
+
+def test_a_path_that_a_restore_has_given_two_contents_is_refused(files: Files, tmp_path: Path) -> None:
+    (tmp_path / "x").write_bytes(b"entry")
+    with Client(files.node.control) as client:
+        client.remove(client.store([b"name"], name="twofold/x").name)
+        client.store(tmp_path, name="twofold")
+        client.restore("twofold/x")
+    assert b"two contents" in files.get("content", "twofold/x").body

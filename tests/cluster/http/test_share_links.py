@@ -162,11 +162,16 @@ def test_a_link_follows_its_name_but_not_a_cid_and_ends_with_the_file(client: Cl
 
 
 def test_names_stored_later_do_not_widen_a_link(client: Client, tmp_path: Path) -> None:
-    put(client, "up/down/a", b"a")
-    url = client.share("up/down").url
     (tmp_path / "down").mkdir()
-    (tmp_path / "down/later").write_bytes(HIDDEN)
+    for name in ("later", "both"):
+        (tmp_path / "down" / name).write_bytes(HIDDEN)
     client.store(tmp_path, name="up")
+    client.remove("up")
+    put(client, "up/down/a", b"a")
+    put(client, "up/down/both", b"another content")
+    url = client.share("up/down").url
+    client.restore("up")
+    assert get(f"{url}both").status == 404
     assert get(f"{url}later").status == 404
     assert b"later" not in get(url).body
     assert archived(url) == {"a": b"a"}
@@ -314,3 +319,16 @@ def test_other_nodes_no_majority_and_a_new_secret(tmp_path: Path) -> None:
                 node.signal(signal.SIGHUP)
                 wait_until(lambda it=node, pem=before: (it.data_dir / "tls/ca.pem").read_text() != pem, 30, "a reload")  # type: ignore[misc]
         wait_until(lambda: get(kept.url).status == 404, 60, "the end of the link")
+
+
+def test_no_listing_or_archive_of_a_folder_falls_back_to_an_older_version(tmp_path: Path) -> None:
+    with buckets.serving(tmp_path, gateway__listen="127.0.0.1:0") as cluster, Client(cluster[0].control) as client:
+        client.store([b"other"], name="docs/other")
+        client.store([b"unredacted"], name="docs/report")
+        redacted = client.store([b"redacted"], name="docs/report")
+        url = client.share("docs/").url
+        assert "redacted" in str(archived(url))
+        client.remove(redacted.cid)
+        assert "report" not in str(archived(url)) + get(url).body.decode()
+        assert zipfile.ZipFile(io.BytesIO(get(url + "?zip").body)).namelist() == ["docs/", "docs/other"]
+        assert [path.name for path in client.get(url, tmp_path / "copy").iterdir()] == ["other"]

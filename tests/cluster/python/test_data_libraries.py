@@ -108,3 +108,14 @@ def test_the_examples_of_the_manual_run(fs, table):
         exec(example.replace("@2026-", "@2200-"), names)
     assert names["texts"] == {"nlp/a.txt": b"one", "nlp/b.txt": b"two", "nlp/log.txt": b"ab"}
     assert names["table"].equals(table) and modules["pickle"].loads(fs.cat("nlp/model.pt")) == [1.0]
+
+
+def test_pandas_adds_a_part_to_a_stored_directory(fs, client, top, tmp_path):
+    (pandas,) = load("pandas")
+    (tmp_path / "corpus").mkdir()
+    pandas.DataFrame({"n": [3]}).to_parquet("corpus/part-3.parquet")
+    first = client.store("corpus", name=top)
+    pandas.DataFrame({"n": [4]}).to_parquet(f"p2pfs://{top}/part-4.parquet")
+    assert list(pandas.read_parquet(f"p2pfs://{top}")["n"]) == [3, 4]
+    assert [(change.change, change.path) for change in client.diff(first.cid, top)] == [("added", "part-4.parquet")]
+    assert [pin.name for pin in client.pins(pattern=f"{top}*")] == [top, top]

@@ -13,6 +13,7 @@ import shutil
 import stat
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import NoneType
@@ -73,23 +74,24 @@ def test_a_directory_is_read_by_name_date_and_cid(fs, top, tree, tmp_path):
 def test_a_date_selects_an_older_version(fs, top):
     fs.pipe(top, b"old")
     date = fs.modified(top).strftime("%Y-%m-%dT%H:%M:%SZ")
+    time.sleep(1)  # a date includes all of its second
     fs.pipe(top, b"new")
     assert (fs.cat(f"{top}@{date}"), fs.cat(top)) == (b"old", b"new")
     assert abs(fs.modified(top) - datetime.datetime.now(datetime.UTC)) < datetime.timedelta(hours=1)
 
 
-def test_only_names_can_be_changed(fs, client, top, tree):
+def test_earlier_versions_cannot_be_changed(fs, client, top, tree):
     cid, files = tree
-    for path in (f"{top}/set/a.txt", f"{top}/set@2200-01-01Z/a.txt", f"{cid}/a.txt", f"{top}/set/sub", str(cid)):
+    for path in (f"{top}/set@2200-01-01Z/a.txt", f"{cid}/a.txt", str(cid)):
         for change in (fs.touch, lambda it: fs.pipe(it, b"x"), lambda it: fs.rm(it, recursive=True)):
             with pytest.raises(PermissionError):
                 change(path)
     with pytest.raises(PermissionError):
-        fs.pipe({f"{top}/fine": b"x", f"{top}/set/new": b"x"})
+        fs.pipe({f"{top}/fine": b"x", f"{cid}/new": b"x"})
     for change in (lambda: fs.rm("", recursive=True), lambda: fs.rm(top, recursive=True, maxdepth=1)):
         with pytest.raises(PermissionError):
             change()
-    for change in (lambda: fs.touch(f"{top}/set"), lambda: fs.touch(top), lambda: fs.rm(f"{top}/set")):
+    for change in (lambda: fs.touch(f"{top}/set"), lambda: fs.touch(f"{top}/set/sub"), lambda: fs.rm(f"{top}/set")):
         with pytest.raises(IsADirectoryError):
             change()
     with pytest.raises(NotADirectoryError):
@@ -103,11 +105,13 @@ def test_only_names_can_be_changed(fs, client, top, tree):
     assert fs.cat(f"{top}/set/a.txt") == files["a.txt"]
 
 
-def test_a_longer_name_wins_as_in_a_ref(fs, client, top, tree):
-    for name in ("set/a.txt", "set/sub/more", "set/a.txt/below", "odd//name"):
+def test_a_path_has_the_content_of_the_same_ref(fs, client, top, tree):
+    for name in ("set/a.txt", "set/sub/more", "file", "file/below", "odd//name"):
         client.store([name.encode()], name=f"{top}/{name}")
     found = fs.cat(top, recursive=True)
-    assert list(found) == [f"{top}/set/{it}" for it in ("a.txt", "a.txt/below", "empty", "sub/large", "sub/more")]
+    assert list(found) == [
+        f"{top}/{it}" for it in ("file", "file/below", "set/a.txt", "set/empty", "set/sub/large", "set/sub/more")
+    ]
     assert found == {path: b"".join(client.read(path)) for path in found}
 
 

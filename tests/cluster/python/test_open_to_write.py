@@ -109,8 +109,8 @@ def test_the_options_are_those_of_store(client, top):
     with client.open(f"{top}/secret", "wb", encrypt=True) as file:
         file.write(data := random.randbytes(2 * MIB + 1))
     assert content(client, file.stored.link) == data != content(client, f"ipfs://{file.stored.cid}")
-    for mode, options in [("w", {}), ("ab", {}), ("rb", {"keep": 1})]:
-        with pytest.raises(errors.UsageError, match="mode"):
+    for mode, options in [("w", {}), ("r+b", {}), ("rb", {"keep": 1})]:
+        with pytest.raises(errors.UsageError, match=r"mode|only for writing"):
             client.open(top, mode, **options)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from devtools.harness.cluster import CLI, Cluster, frozen, run, wait_until
+from devtools.harness.cluster import CLI, Cluster, free_port, frozen, run, wait_until
 from devtools.harness.relay import Relay
 from p2pfs import Client, errors
 from p2pfs.client.rpc import failure_detection
@@ -189,3 +189,24 @@ def requests_ended(node, verb: str) -> float:
     with Client(node.control) as client:
         lines = [it for it in client.metrics().splitlines() if f'"{verb}"' in it and "seconds_count" in it]
     return sum(float(it.split()[-1]) for it in lines)
+
+
+def test_a_node_that_may_have_missed_a_store_is_left_for_one_that_knows(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    with Cluster(tmp_path, 3, cluster__replicas="3", cluster__write_quorum="2") as cluster:
+        (a, b, behind), tls_dir = cluster, grant(cluster)
+        a.cli("store", "--name=file", "-", input="old")
+        assert behind.stop() == 0
+        a.cli("store", "--name=file", "-", input="new")
+        assert (a.stop(), b.stop()) == (0, 0)
+        for node in cluster:  # only the first two find each other again
+            node.options["node.listen"] = node.address = f"127.0.0.1:{free_port()}"
+        b.options["cluster.seeds"] = a.address
+        for node in cluster:
+            node.start()
+        with Client(behind.address, tls_dir=tls_dir, failover=False) as client, pytest.raises(errors.Unavailable):
+            b"".join(client.read("file"))
+        with Client(f"{behind.address},{a.address}", tls_dir=tls_dir) as client:
+            assert b"".join(client.read("file")) == b"new"
+        offline = behind.cli("--offline", "cat", "file")
+        assert offline.stdout == "old" and "the node knows the stores until" in offline.stderr

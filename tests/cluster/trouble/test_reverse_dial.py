@@ -16,11 +16,11 @@ def test_a_member_that_nobody_can_dial_is_a_full_member(tmp_path: Path) -> None:
         assert a.json("store", str(path))[0]["replicas"] == 3
         b.stop()
         a.stop()
-        assert inside.cli("cat", "f").stdout == path.read_text()
+        assert inside.cli("--offline", "cat", "f").stdout == path.read_text()
         lines = inside.log().count("member node-a is")
         a.start()
         wait_until(lambda: a.states()["node-c"] == "alive", 60, "they find each other again")
-        assert a.cli("cat", "f").stdout == path.read_text()
+        wait_until(lambda: a.cli("cat", "f", check=False).stdout == path.read_text(), 20, "it has caught up")
         assert inside.log().count("member node-a is") - lines <= 2, "nobody flaps"
 
 

@@ -103,7 +103,7 @@ def test_a_revoked_node_gets_nothing_and_the_others_go_on(tmp_path: Path) -> Non
                 ("HELLO", (wire.VERSION, row["id"], "0" * 16, 0), None),
                 ("PING", (), Table(mine, []).to_body()),
                 ("MEMBERS", (), Table(mine, []).to_body()),
-                ("GET", (BLOCK,), None), ("PUT", (BLOCK,), b"hi"), ("STATUS", (), None),
+                ("BLOCK", (BLOCK,), None), ("STATUS", (), None),
                 ("GETBLOCKS", ("search",), f"{BLOCK} 2".encode()),
             ]
             for node in (a, b):

@@ -112,10 +112,13 @@ def test_a_mount(site: SimpleNamespace, tmp_path: Path) -> None:
 def test_a_mount_denies_no_name(site: SimpleNamespace, tmp_path: Path) -> None:
     paths = ["pins/Late.bin", "versions/pins/Late.bin", *(f"pins/{it}" for it in NAMES), "buckets/docs/index.html"]
     with mounted(site.node.control, root := tmp_path / "mount", "--timeout=3s"):
-        assert "small.bin" in os.listdir(root / "pins")
         for path in paths:
             with pytest.raises(OSError, match=os.strerror(errno.EIO)):
                 (root / path).read_bytes()
+    with mounted(site.node.control, root := tmp_path / "offline", "--timeout=3s", "--offline"):
+        assert "small.bin" in os.listdir(root / "pins")
+        with pytest.raises(OSError, match=os.strerror(errno.EIO)):
+            (root / "pins/Late.bin").read_bytes()
 
 
 def test_buckets_in_the_commands(site: SimpleNamespace, tmp_path: Path) -> None:

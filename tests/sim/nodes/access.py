@@ -16,6 +16,8 @@ from devtools.harness.s3 import send
 from devtools.harness.sessions import Caller
 from devtools.sim.loop import LOOP
 from devtools.sim.machines import S3_PORT, Machine
+from p2pfs.formats.ipld.cid import CID, RAW
+from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.s3_formats.access.public_access import public_policy
 from tests.sim.nodes.buckets import put, with_bucket
 from tests.sim.nodes.clusters import store
@@ -53,6 +55,10 @@ class NotAcknowledged(Exception):
     pass
 
 
+BY_CID = f"/ipfs/{CID(RAW, multihash(SHA2_256, b'content'))}"
+"""The file of `three_nodes`. A node that is cut off would not give it by its name."""
+
+
 def three_nodes(folder, count=3):
     cluster = with_bucket(folder, [0] * count, objects=1, gateway__listen=f"0.0.0.0:{HTTP_PORT}")
     store(cluster[0], b"content", "file")
@@ -88,7 +94,7 @@ def _removing(key):
 
 
 def _browsing(cookie):
-    return lambda machine: http(machine, "GET", "/pins/file", Cookie=cookie)
+    return lambda machine: http(machine, "GET", BY_CID, Cookie=cookie)
 
 
 def _logging_out(cookie):
@@ -148,7 +154,7 @@ def bucket_policy(machine):
 def token(machine):
     issued = machine.ask("token", role="read", expires_s=86400)
     return Access(
-        issued.id, lambda machine: http(machine, "GET", "/pins/file", Authorization=f"Bearer {issued.token}"),
+        issued.id, lambda machine: http(machine, "GET", BY_CID, Authorization=f"Bearer {issued.token}"),
         lambda machine: machine.ask("revoke", issued.id),
     )
 

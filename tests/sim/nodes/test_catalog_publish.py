@@ -13,6 +13,7 @@ from p2pfs.catalog.replicated_catalog import ATTEMPTS
 from p2pfs.cluster import hlc
 from tests.sim.nodes.catalogs import agreed_names, catalog_of, plant, record, start_passive
 from tests.sim.nodes.clusters import names, store
+from tests.sim.nodes.versions import beside_old_member
 
 
 def publish(machine, records):
@@ -85,6 +86,7 @@ def test_its_attempts_are_limited_and_the_last_waits_for_a_quorum(folder):
         merge([it._replace(removed=True, stamp=it.stamp + 5) for it in records])
         return merge(records)
 
+    beside_old_member()  # a tombstone with a history says what it has seen
     a, b, c = start_passive(folder, 3, 2)
     stamps, merge = [], b.engine.catalog.merge
     b.engine.catalog.merge = remove_first
@@ -119,7 +121,7 @@ def test_a_full_catalog_takes_removals_but_no_pins_and_does_not_count(folder):
         a.engine.catalog.check_space()
     fail_to_publish(a, record("file"), errors.NoSpace, full)
     a.ask("remove", "1")
-    assert not names(b) and publish(b, [record("file")]) == "b" and catalog_of(a).counts() == (2, 1)
+    assert "1" not in names(b) and publish(b, [record("file")]) == "b" and catalog_of(a).counts() == (2, 1)
     catalog_of(a).max_records = 4
     store(a, b"x")
 

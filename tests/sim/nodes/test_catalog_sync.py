@@ -31,16 +31,17 @@ def test_only_missing_records_are_sent_and_each_change_is_reported_once(folder):
     assert changes == [ours, *shared, theirs]
 
 
-def test_the_last_writer_wins_after_a_partition(folder):
+def test_a_store_wins_over_a_removal_on_the_other_side_in_either_order(folder):
     a, b = cluster = start_passive(folder, 2)
-    pin(a, "one", "two", "three")
+    pin(a, "one", "two", "three", "four")
     with apart(cluster, a):
         a.ask("remove", "one")
         b.ask("remove", "two")
         pin(a, "two", "three")
         pin(b, "one")
         b.ask("remove", "three")
-    assert agreed_names(cluster) == {"one", "two"}
+        b.ask("remove", "four")
+    assert agreed_names(cluster) == {"one", "two", "three"}
 
 
 def test_a_sync_with_all_reads_their_clocks_and_names_those_that_are_absent(folder):

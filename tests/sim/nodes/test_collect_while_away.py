@@ -11,7 +11,6 @@ from devtools.sim.loop import LOOP, in_background
 from p2pfs import errors
 from p2pfs.catalog.anti_entropy import MET_PREFIX
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
 from tests.sim.nodes.buckets import by_role, get, put, with_bucket
 from tests.sim.nodes.clusters import (
     block_of,
@@ -37,8 +36,7 @@ def five(folder):
 
 
 def rename(machine, name, to):
-    with machine.client(), NodeClient(str(machine.control)) as client:
-        client.transport.call(REPIN, RepinRequest(name, "admin", to=to))
+    machine.ask("rename", name, to)
 
 
 def await_split(cluster, side):

@@ -10,9 +10,7 @@ from devtools.sim.gate import before
 from p2pfs import errors
 from p2pfs.formats.ipld import car
 from p2pfs.formats.ipld.cid import CID, RAW
-from p2pfs.gateway.common.node_client import NodeClient
 from p2pfs.gateway.s3.handlers import multipart
-from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
 from p2pfs.pins.snapshot import SnapshotBuilder
 from tests.sim.nodes.blocks import delete
 from tests.sim.nodes.buckets import SSE, get, put, with_bucket
@@ -223,8 +221,8 @@ def test_a_rename_keeps_a_version_that_is_removed_meanwhile(folder):
     store(a, content := leaves(6))
     cluster.settle()
     before(a.engine.catalog, "superseding", remove_for_good)
-    with a.client(), NodeClient(str(a.control)) as client, pytest.raises(errors.Refused, match="both names stay"):
-        client.transport.call(REPIN, RepinRequest("file", "admin", to="new"))
+    with pytest.raises(errors.Refused, match="both names stay"):
+        a.ask("rename", "file", "new")
     assert read(b, "new") == content
 
 

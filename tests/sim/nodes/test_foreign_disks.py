@@ -24,6 +24,7 @@ from tests.sim.nodes.clusters import (
     store,
     verdict,
 )
+from tests.sim.nodes.versions import read_offline
 from tests.unit.disks.blocks.old_log import write_log
 
 
@@ -104,7 +105,7 @@ def test_living_node_recovers_the_blocks_of_a_dead_member(folder, parity):
     overwrite(damaged, data[damaged])
     second = living.cli("--json", *command).json
     assert (second["blocks"], second["missing"], second["checked"]) == (1, 0, len(data))
-    assert {block for it in own for block in it.blocks} == data.keys() and read(living, "file") == content
+    assert {block for it in own for block in it.blocks} == data.keys() and read_offline(living, "file") == content
     living.cli("disk", "recover", folder / "absent", code=3)
 
 

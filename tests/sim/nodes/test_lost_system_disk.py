@@ -18,6 +18,7 @@ from p2pfs.metadata_copy.restore import find_copies, stored_settings
 from tests.sim.nodes.buckets import get, put, with_bucket
 from tests.sim.nodes.clusters import ONE_COPY, await_healthy, await_problem, pin, pins, start, stop, verdict
 from tests.sim.nodes.data_dirs import await_copies, recover, restore_as_told
+from tests.sim.nodes.versions import read_offline
 
 
 def lose_system_disk(machine):
@@ -146,7 +147,7 @@ def test_a_member_that_is_alone_with_a_pin(folder, monkeypatch):
     a.system.wipe()
     a.node_command("restore", "-c", "FILE")
     a.start()
-    assert pins(a) == {"file"}
+    assert read_offline(a, "file") == b"file" * 1000  # b alone may have taken a store
 
 
 def test_concurrent_writes_share_a_sync(folder):

@@ -14,8 +14,6 @@ from p2pfs import errors
 from p2pfs.disks.index.live_block import Proposal
 from p2pfs.formats.ipld.multihash import matches
 from p2pfs.formats.placement import Candidate, Placement
-from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.pins.gateway_verbs import REPIN, RepinRequest
 from p2pfs.repair.mark import live_set
 from p2pfs.repair.mark.walk import MarkCache
 from p2pfs.repair.removal_rule import Hold
@@ -270,8 +268,8 @@ def test_a_renamed_pin_keeps_its_replica_on_a_member_that_gets_only_the_tombston
     store(a, content := leaf_on(a, c), "one", replicas=1)
     promise(cluster, store(a, content, "two").cid)
     advance(c)
-    c.engine.catalog.catalog.max_records, client = 2, NodeClient(str(a.control))
-    client._call(REPIN, RepinRequest("two", "admin", to="new"))
+    c.engine.catalog.catalog.max_records = 2
+    a.ask("rename", "two", "new")
     gevent.sleep(40)
     assert c.engine.audit.surplus.blocks == 1
 
@@ -316,12 +314,12 @@ def test_a_walk_that_gives_up_the_index_voids_the_horizon_at_once(folder):
     c.ask("gc")
     advance(c)
     audit, live_set.MIN_INDEXED_BLOCKS = c.engine.audit, 1000  # as if the set had shrunk below it
-    c.engine.catalog.catalog.max_records, client = 2, NodeClient(str(a.control))
+    c.engine.catalog.catalog.max_records = 2
     with Gate(audit.live_set._index, "remove") as removing:
         with Gate(audit.live_set.walks, "mark_live") as marking:
             c.ask("audit", wait=False)
             marking.wait()
-            client._call(REPIN, RepinRequest("two", "admin", to="new"))
+            a.ask("rename", "two", "new")
             gevent.sleep(3)
         removing.wait()
         c.call(lambda: audit.remover.remove([Proposal(block_of(content))]))

@@ -16,7 +16,7 @@ from p2pfs.access import revoker
 from p2pfs.ledger.raft_node import RaftNode
 from p2pfs.mirror.copy_reader import as_of_text
 from p2pfs.shares.dead_links import LINKS
-from tests.sim.nodes.access import KINDS, NotAcknowledged, http, log_in, removed_key, three_nodes
+from tests.sim.nodes.access import BY_CID, KINDS, NotAcknowledged, http, log_in, removed_key, three_nodes
 from tests.sim.nodes.buckets import by_role, put
 from tests.sim.nodes.clusters import await_healthy, boot, stop, store
 from tests.sim.nodes.mirrors import Site
@@ -172,14 +172,14 @@ def test_a_minority_shows_its_status_and_accepts_its_own_new_tokens(folder):
         gevent.sleep(20)
         for path in ("/", "/metrics", "/api/v1/status", "/healthz"):
             assert http(c, "GET", path, Cookie=cookie).status == 200
-        assert http(c, "GET", "/pins/file", Cookie=cookie).status == 503
+        assert http(c, "GET", BY_CID, Cookie=cookie).status == 503
         assert http(c, "POST", "/api/v1/invitations", b"{}", Cookie=cookie).status == 503
         refused = http(c, "POST", "/logout", Cookie=cookie)
         assert refused.status == 503 and "Set-Cookie" not in refused.headers
         with pytest.raises(errors.Unready, match="works on a, b until"):
             c.ask("revoke", old.id)
         new = log_in(c, token=c.ask("token", role="read", expires_s=3600).token)
-        assert http(c, "GET", "/pins/file", Cookie=new).status == 200
+        assert http(c, "GET", BY_CID, Cookie=new).status == 200
 
 
 def test_a_token_made_in_one_outage_has_no_privilege_in_the_next(folder):

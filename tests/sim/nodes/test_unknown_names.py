@@ -22,8 +22,10 @@ def assert_unknown(machine, ref, words):
 
 def test_it_asks_each_member_once_and_does_without_one_that_hangs(folder):
     a, b, c = start_passive(folder, 3)
+    a.ask("exists", "first")  # after its start, it makes sure that it has missed nothing
+    before = requests("DIGESTS")
     assert_unknown(a, "photos", "no pin has this name")
-    assert requests("DIGESTS") == 2
+    assert requests("DIGESTS") == before + 2
     c.pause()
     plant(b, [record("photos", sha256=(digest := hashlib.sha256(b"x").hexdigest()))])
     assert read(a, "photos") == read(a, f"sha256:{digest}") == b"x"

@@ -2,6 +2,7 @@
 
 from hypothesis import strategies as st
 
+from p2pfs.catalog.history import History
 from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.catalog.pins import (
     Pin,
@@ -35,9 +36,21 @@ LASTING = st.builds(
     notes=st.none() | st.builds(
         PinNotes, st.booleans(), st.binary(max_size=20), st.sampled_from(CHUNKERS), st.integers(0, 2**63 - 1)
     ),
+    history=st.none(),
 )
-PINS = LASTING | st.builds(
-    lambda pin, ms: pin._replace(removed=False, expires=ms), LASTING, st.integers(0, 3) | st.integers(0, 2**53 - 1)
+STAMPS = st.integers(0, 3) | st.integers(0, 2**63 - 1)
+HISTORIES = st.builds(
+    History, serial=STAMPS, position=STAMPS, revision=STAMPS, confirmed=st.integers(0, 2**40), base=st.none() | STAMPS,
+    is_append=st.booleans(), tags=st.sampled_from([(), ("best",), ("a", "v1.0")]),
+    author=st.text(max_size=10).filter(str.isprintable),
+)
+EVENTS = st.builds(
+    lambda pin, history: pin._replace(history=history._replace(revision=min(history.revision, pin.stamp))),
+    LASTING, HISTORIES,
+)
+PINS = LASTING | EVENTS | st.builds(
+    lambda pin, ms: pin._replace(removed=False, expires=ms), LASTING | EVENTS,
+    st.integers(0, 3) | st.integers(0, 2**53 - 1),
 )
 GOOD = Pin(cid(1), "backup/today.tar", 10, "ab" * 32, 3, 1, 1_790_000_000, 7 << 16, "node")
 

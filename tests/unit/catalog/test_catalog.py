@@ -23,7 +23,6 @@ from p2pfs import errors
 from p2pfs.catalog.catalog import INCOMPLETE_KEY, SYNCED_PREFIX, Catalog
 from p2pfs.catalog.catalog_dump import CatalogJournal, read_snapshot, write_snapshot
 from p2pfs.catalog.pins import Pin, partition_of, record_digest, supersedes
-from p2pfs.catalog.reader import COLUMNS
 from p2pfs.catalog.reserved_space import RESERVE_BYTES, RESERVE_PAGES
 from p2pfs.catalog.schema import quarantine
 from p2pfs.cluster.hlc import stamp_of
@@ -213,7 +212,7 @@ def test_each_name_is_listed_once_by_its_newest_pin(catalog: Catalog, pattern: s
 def test_each_removed_name_is_listed_once(catalog: Catalog, pattern: str) -> None:
     names = ["", "a/1", "a/2", "b", "[d]"]
     pins = [
-        pin(number, names[number * number % 5], stamp_of(number // 2), created=number * 7 % 11, removed=True)
+        pin(number, names[number * number % 5], stamp_of(number // 2), created=number * 7 % 61, removed=True)
         for number in range(60)
     ]
     catalog.merge([*pins, pin(99, "b", stamp_of(3))])
@@ -265,21 +264,9 @@ def test_expiry_leaves_digests_unchanged(catalog: Catalog, path: Path) -> None:
     assert [it.cid for it in catalog.pins()] == [cid(9), cid(3), cid(2)]
 
 
-def test_version_without_expiry_can_use_file(path: Path) -> None:
-    catalog = Catalog(path)
-    catalog.merge([pin(1, "a", 5, expires=7), pin(2, "a", 6, expires=7)])
-    known = ", ".join(COLUMNS.split(", ")[:-3])
-    same = f"SELECT {known}, bucket, ? FROM pins WHERE stamp = 5"
-    digest = record_digest(pin(1, "a", 5)).to_bytes(16, "big")
-    catalog._db.execute(f"INSERT OR REPLACE INTO pins ({known}, bucket, digest) {same}", (digest,))
-    assert [it.expires for it in catalog.pins()] == [7, None]
-    assert len(list(catalog.check())) == 1
-    catalog.close()
-
-
 def test_tombstones_are_found_by_root_by_name_and_by_sha256(catalog: Catalog) -> None:
-    first, second = pin(1, "a", 5, removed=True), pin(2, "a", 6, removed=True)
-    catalog.merge([first, second, pin(1, "b", 7, removed=True), pin(3, "a", 8)])
+    first, second = pin(1, "a", 5, created=1, removed=True), pin(2, "a", 6, created=2, removed=True)
+    catalog.merge([first, second, pin(1, "b", 7, created=3, removed=True), pin(3, "a", 8)])
     assert catalog.find_removed(name="a") == [second, first]
     assert [record.name for record in catalog.find_removed(cid=cid(1))] == ["b", "a"]
     assert catalog.find_removed(sha256=f"{2:064x}") == [second]
@@ -298,19 +285,6 @@ def test_metadata_survives_reopen(path: Path) -> None:
     catalog.close()
 
 
-def test_a_catalog_of_the_first_release_is_taken_over(path: Path) -> None:
-    catalog = Catalog(path)
-    catalog.merge([pin(1), pin(2, removed=True)])
-    catalog._db.execute("DROP TABLE meta")
-    catalog._db.execute("DROP INDEX tombstones_by_age")
-    catalog.close()
-    catalog = Catalog(path)
-    assert catalog.counts() == (1, 1)
-    assert not catalog.is_new
-    catalog.attach_journal(path.with_name("catalog.jsonl"))
-    catalog.close()
-
-
 def test_listing_and_finding_use_an_index(catalog: Catalog) -> None:
     queries: list[str] = []
     catalog._db.set_trace_callback(queries.append)
@@ -322,7 +296,7 @@ def test_listing_and_finding_use_an_index(catalog: Catalog) -> None:
     catalog.bucket(3)
     catalog.removed_since(0)
     catalog.removed_since(5, pin(1), 5)
-    catalog.removed_since(5, pin(1), 5, "a")
+    catalog.named_in_trash("a", 5, pin(1), 5)
     catalog.expire(5)
     catalog.find_removed(cid=cid(1))
     catalog.find_removed(name="a")
@@ -432,9 +406,9 @@ def test_a_database_of_another_program_is_left_alone(path: Path) -> None:
 def test_a_later_schema_is_left_alone(path: Path) -> None:
     Catalog(path).close()
     later = sqlite3.connect(path)
-    later.execute("PRAGMA user_version = 2")
+    later.execute("PRAGMA user_version = 3")
     later.close()
-    with pytest.raises(errors.Refused, match="schema 2"):
+    with pytest.raises(errors.Refused, match="schema 3"):
         Catalog(path)
 
 

@@ -6,6 +6,7 @@ import re
 import sqlite3
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import ANY
 
 import pytest
 
@@ -114,7 +115,7 @@ def test_a_record_that_changes_while_the_node_runs_is_not_returned(files: Catalo
 def test_a_flipped_removed_flag_of_a_pin_that_expires_is_noticed(files: CatalogFiles) -> None:
     """The digest omits this flag. In an SQLite record header, serial type 8 is the integer 0 and 9 is 1."""
     key = re.escape(PINS[10].cid.encode() + b"expires")
-    found = re.search(rb"\x08.....(?=%s\x0a)" % key, files.saved[files.database], re.DOTALL)
+    found = re.search(rb"\x08.{7}(?=%s\x0a)" % key, files.saved[files.database], re.DOTALL)
     assert found
     files.flip(files.database, 8 * found.start())
     with files.opened() as catalog:
@@ -138,7 +139,7 @@ def test_metadata_from_older_version_is_not_damage(files: CatalogFiles) -> None:
         older.execute("INSERT OR REPLACE INTO meta VALUES ('journal', '1 2 3')")
         older.execute("DELETE FROM meta WHERE key GLOB 'compared.*'")
     with files.opened() as catalog:
-        assert (catalog.quarantined, catalog.get_meta_prefix("")) == (None, {"journal": "1 2 3"})
+        assert (catalog.quarantined, catalog.get_meta_prefix("")) == (None, {"journal": "1 2 3", "newest_stamp": ANY})
 
 
 @pytest.mark.trouble
@@ -248,6 +249,6 @@ def test_a_syntax_error_is_not_a_full_disk(files: CatalogFiles, monkeypatch: pyt
         with pytest.raises(errors.InternalError, match="syntax error"):
             catalog._select("FROM")
         assert not catalog.is_damaged
-    monkeypatch.setattr("p2pfs.catalog.schema._LATER", "CREATE NONSENSE")
+    monkeypatch.setattr("p2pfs.catalog.schema._REST", "CREATE NONSENSE")
     with pytest.raises(errors.InternalError, match="syntax error"):
-        Catalog(files.database)
+        Catalog(files.database.with_name("new.sqlite"))

@@ -10,7 +10,7 @@ from p2pfs.catalog import limited_view
 from p2pfs.catalog.catalog import Catalog
 from p2pfs.catalog.limited_view import LimitedReader
 from p2pfs.catalog.pins import Pin
-from p2pfs.catalog.reader import PinSearch
+from p2pfs.catalog.search import PinSearch
 from p2pfs.formats.ipld.cid import CID, RAW
 from p2pfs.protocol.limits import Limit
 

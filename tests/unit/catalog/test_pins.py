@@ -74,7 +74,7 @@ def test_a_bad_field_is_refused(field: str, value: object) -> None:
         Pin.from_wire(GOOD.to_wire() | {field: value})
 
 
-@pytest.mark.parametrize("field", Pin._fields[:-3])
+@pytest.mark.parametrize("field", Pin._fields[:-4])
 def test_a_missing_field_is_refused(field: str) -> None:
     row = GOOD.to_wire()
     del row[field]

@@ -21,6 +21,8 @@ from p2pfs.formats.ipld.cid import CID, DAG_PB, RAW
 from p2pfs.formats.ipld.multihash import SHA2_256, multihash
 from p2pfs.pins.delta_verbs import Asked, PreviousQuery
 from p2pfs.protocol import block_batch, wire
+from p2pfs.protocol.hello import Hello
+from p2pfs.version import VERSION
 from tests.unit.client import fake_maintenance
 
 WAIT_S = 60.0
@@ -290,7 +292,7 @@ class FakeNode:
     # --- verbs ---------------------------------------------------------------------------------------
 
     def resolve(self, ref: str) -> tuple[str, FakeTree]:
-        head, *rest = ref.removeprefix("ipfs://").split("/")
+        head, *rest = ref.removeprefix("ipfs://").removeprefix("p2pfs://").split("/")
         cid = self.pinned.get(ref) or self.pinned.get(head, head)
         if ref in self.pinned:
             rest = []
@@ -329,7 +331,7 @@ class FakeNode:
         conn.ok({"numbers": list(range(len(asked.cids)))})
 
     def _hello(self, conn: FakeConnection, line: wire.Line) -> None:
-        conn.ok({"version": wire.VERSION, "id": "n", "instance": "0" * 16, "time_ms": 0, "name": "fake"})
+        conn.ok(wire.encode_body(Hello("n", "0" * 16, 0, "fake", release=VERSION)))
 
     def _store(self, conn: FakeConnection, line: wire.Line) -> None:
         self.options = json.loads(conn.body(line.length))

@@ -16,7 +16,7 @@ from tests.unit.client.fake_node import FakeConnection, FakeNode
 def test_key_stays_local_and_directory_is_private(node: FakeNode, client: Client, tmp_path: Path) -> None:
     folder = tmp_path / "alice"
     granted = client.grant("alice", folder, role="store", expires_s=3600.5)
-    assert granted == ("c" * 32, "alice", "store", 1800000000, str(folder), (), ())
+    assert granted == ("c" * 32, "alice", "store", 1800000000, str(folder), (), (), False)
     assert stat.S_IMODE(folder.stat().st_mode) == 0o700
     assert {path.name: stat.S_IMODE(path.stat().st_mode) for path in folder.iterdir()} == {
         "ca.pem": 0o600, "cert.pem": 0o600, "key.pem": 0o600,

@@ -127,7 +127,7 @@ def test_a_read_asks_for_the_rest_of_its_cid(world):
     cid = first.pinned["file"]
     crash_at(first, "READ", lambda conn: conn.part(DATA[10:110]))
     assert b"".join(world.client(first).read(cid, 10, 500)) == DATA[10:510]
-    assert asked(second) == [("READ", cid, "110", "400")]
+    assert asked(second) == [("READ", f"p2pfs://{cid}", "110", "400")]
 
 
 def test_a_removal_is_not_sent_twice_but_the_next_one_goes_on(world):

@@ -18,7 +18,9 @@ NAMES = ["a", "ab", "abc", "???>>>"]
 def test_a_cursor_of_pins_may_be_padded(name: str) -> None:
     pin = Pin(CID(RAW, multihash(SHA2_256, b"")), name, 0, None, 0, 0, 0, 7, "")
     padded = base64.urlsafe_b64encode(json.dumps([pin.stamp, str(pin.cid), name]).encode()).decode()
-    assert (list_pins._encode_cursor(pin), list_pins._decode_cursor(padded)) == (padded.rstrip("="), pin)
+    assert list_pins._encode_cursor(pin, pin.position) == padded.rstrip("=")
+    decoded = list_pins._decode_cursor(padded)
+    assert (decoded.key, decoded.position) == (pin.key, pin.position)
 
 
 @pytest.mark.parametrize("name", NAMES)

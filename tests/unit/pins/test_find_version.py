@@ -74,10 +74,8 @@ def test_a_date_is_no_version_where_names_have_dates(catalog: Any, name: str, is
 
 def test_a_long_search_is_refused(catalog: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MAX_SCANNED", 7)
-    monkeypatch.setattr("p2pfs.catalog.reader.MAX_DATED_VERSIONS", 2)
-    for ref in ("bafk...aaaaaa", "a@2000-01-01Z"):
-        with pytest.raises(errors.Refused):
-            find_version(catalog, ref)
+    with pytest.raises(errors.Refused):
+        find_version(catalog, "bafk...aaaaaa")
 
 
 @pytest.mark.trouble

@@ -57,8 +57,6 @@ function Loss({ loss, rows, version }) {
     ${isListed && html`<${Examples} ...${loss} />`}
     ${loss.lost > 0 && html`<p class="error"><b>${part(loss.lost)} cannot be restored.</b></p>`}
     ${loss.restorable > 0 && html`<p>${part(loss.restorable)} can be restored ${where}${until}.</p>`}
-    ${loss.restorable > 0 && loss.versions > loss.files && html`
-      <p>Only the newest version of a pin comes back that way. Restore older ones from its list of versions.</p>`}
     ${loss.next && loss.restorable > 0 && html`<p class="error"><b>The others were not checked, and may be lost for good.</b></p>`}
     ${loss.locked > 0 && html`<p>${many(loss.locked, "locked file stays", "locked files stay")}.</p>`}
     ${rows.some((row) => row.kind === "bucket") && html`<p>The bucket itself stays.</p>`}`;

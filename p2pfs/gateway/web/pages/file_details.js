@@ -22,7 +22,10 @@ function Version({ row, isCurrent, close }) {
   return html`<li>
     <span>${isReadable ? html`<a href=${address} onClick=${close}>${when}</a>` : when}</span>
     <span class="quiet">${!isMarker && size(row.size)}</span>
+    ${row.author && html`<span class="quiet">by ${row.author}</span>`}
     ${isCurrent && html`<${Badge} tone="good">current<//>`}
+    ${row.tags?.map((tag) => html`<${Badge}>@${tag}<//>`)}
+    ${row.forked && html`<${Badge} tone="warn">fork: the next version may lack its changes<//>`}
     ${row.change && html`<${Badge}>${row.change}<//>`}
     ${row.removed && !row.change && html`<${Badge}>${isMarker ? "delete marker" : "removed"}<//>`}
     ${row.locked && html`<${Badge} tone="warn">locked<//>`}

@@ -107,9 +107,9 @@ def test_restore_pattern_and_dry_run(node: FakeNode, cli: Any, run: Runner) -> N
 @pytest.mark.parametrize(
     ("names", "pattern", "says"),
     [
-        ("a", None, "back: p2pfs-cli restore a"), ("aa", None, "back, the newest first: p2pfs-cli restore a"),
+        ("a", None, "back: p2pfs-cli restore a"), ("aa", None, "them back: p2pfs-cli restore a"),
         ("ab", "?", "back: p2pfs-cli restore '?'"), ("ab", None, "back: p2pfs-cli restore NAME"),
-        ("aab", "?", "back, the newest of each name: p2pfs-cli restore '?'"),
+        ("aab", "?", "them back: p2pfs-cli restore '?'"),
     ],
 )
 def test_rm_prints_restore_command(names: str, pattern: str | None, says: str) -> None:

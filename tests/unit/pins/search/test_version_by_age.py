@@ -47,7 +47,7 @@ def test_an_age_means_the_newest_version_that_long_ago(catalog: Any) -> None:
 
 
 def test_other_text_is_no_age(catalog: Any) -> None:
-    for ref in ("work@3", "work@3M", "work@-3d", "work@3wx", "work@w", "@3w", "other@3w", "w\udcff@3w"):
+    for ref in ("work@3", "work@3M", "work@-3d", "work@3wx", "@3w", "other@3w", "w\udcff@3w"):
         assert find_version(catalog, ref) is None, ref
 
 
@@ -81,8 +81,8 @@ def test_a_name_may_contain_what_looks_like_an_age_or_a_date(catalog: Any) -> No
 
 
 @pytest.mark.parametrize("age", ["3w", "30d"])  # the second is the very second of the version
-def test_a_removal_is_refused_with_the_date_to_give(catalog: Any, age: str) -> None:
-    date = "work@1970-03-12T00:00:00Z"  # 70 days after the epoch
-    with pytest.raises(errors.UsageError, match=f"if this were repeated.*{date}"):
+def test_a_removal_is_refused_with_the_id_to_give(catalog: Any, age: str) -> None:
+    exact = f"work@{MONTH_OLD.version_id}"
+    with pytest.raises(errors.UsageError, match=f"if this were repeated.*{exact}"):
         find_version(catalog, f"work@{age}", is_exact=True)
-    assert find_version(catalog, date, is_exact=True) == (MONTH_OLD.cid, MONTH_OLD, "")
+    assert find_version(catalog, exact, is_exact=True) == (MONTH_OLD.cid, MONTH_OLD, "")

@@ -3,6 +3,7 @@
 import functools
 from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from p2pfs import errors, green
 from p2pfs.buckets.bucket_objects import Objects
@@ -10,6 +11,7 @@ from p2pfs.buckets.names import SCHEME
 from p2pfs.buckets.redundancy_policies import Policies
 from p2pfs.catalog.pin_notes import PinNotes
 from p2pfs.catalog.pins import MAX_COUNT, Pin
+from p2pfs.catalog.protection import Protection
 from p2pfs.catalog.replicated_catalog import ReplicatedCatalog
 from p2pfs.cluster.cluster_view import Cluster
 from p2pfs.config import Config
@@ -30,17 +32,32 @@ from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins import verbs
 from p2pfs.pins.encrypted_pins import notes_of_import
+from p2pfs.pins.overlaps import Inside
 from p2pfs.pins.reach import EVERYWHERE, Reach
 from p2pfs.pins.verbs import Imported, ImportedRoot, Receipt, StoreOptions
 from p2pfs.pins.versions import Versions, checked_name
+from p2pfs.pins.writing.append import Appender
+from p2pfs.pins.writing.caller import Caller
+from p2pfs.pins.writing.directory_editor import DirectoryEditor
+from p2pfs.pins.writing.version_writer import Terms, VersionWriter
 from p2pfs.protocol import wire
-from p2pfs.protocol.rights import Right, denial_reason
+from p2pfs.protocol.rights import Right
+from p2pfs.transfers.intake import Intake
 from p2pfs.transfers.part_reader import PartReader
 from p2pfs.transfers.records import RecordParser, ingest_progress, reading_own_blocks
 from p2pfs.transfers.reuse import Reuse
 from p2pfs.transfers.streams import Streams
 
-MAX_EXPIRES_S = 100 * 366 * 24 * 3600
+
+class _Write(NamedTuple):
+    """A checked request to store something."""
+
+    session: Session
+    options: StoreOptions
+    caller: Caller
+    terms: Terms
+    place: Inside | None
+    """Where it goes, if its name lies inside a stored directory."""
 
 
 @dataclass
@@ -58,20 +75,24 @@ class StoreHandlers:
     streams: Streams
     policies: Policies
     versions: Versions
+    writer: VersionWriter
+    editor: DirectoryEditor
+    appender: Appender
     reach: Reach = EVERYWHERE
 
     @handles(verbs.STORE, admits_limited=True)
     def store(self, session: Session, options: StoreOptions) -> Receipt:
         """Build and replicate the DAG, then pin its root."""
         options = options._replace(name=options.name.removeprefix(PIN_SCHEME))
-        rights = session.rights_as(options.role)
         self._check_name(session, options.name, is_part=not options.pinned and Right.LOCAL in session.peer.rights)
-        check_retention(rights, options)
+        write = self._checked(session, options)
         (self.catalog.check_space if options.pinned else self.uploads.check_disk)()
+        last = write.place.directory if write.place else self.versions.newest(options.name)
         policy = self.policies.requested_policy(options.parity, options.replicas)
         if policy.is_coded and options.parity and options.pinned:
             self.policies.require_capacity(policy)
-        last = self.versions.newest(options.name)
+        if last is not None and (write.place or options.append) and not (options.parity or options.replicas):
+            policy = Protection.of(last).policy  # it changes a part of that version
         chunker = last.chunker if last is not None and options.chunker is None else options.chunker
         upload = self.uploads.open_upload(
             policy, chunker=chunker, hash=options.hash, is_one_of_many=not options.pinned, dry_run=options.dry_run
@@ -81,20 +102,35 @@ class StoreHandlers:
             reuse = Reuse(upload, self.stripes.fetcher, self.reader, options.dry_run, self.reach.require)
             parser = RecordParser(
                 session, ingest, self.streams.new_intake(session, ingest), options.sha256, reuse=reuse,
-                reports_links=options.reports_links,
+                reports_links=options.reports_links, on_directory=lambda: self._check_directory(write),
             )
             with ingest_progress(session, ingest, parser.progress):
                 self._preload_stripes(last)
-                receipt = self._receive(session, options, rights, upload, parser, reuse)
+                receipt = self._receive(write, upload, parser, reuse)
         for report in parser.progress():
             if report.links:
                 session.part(wire.encode_body(report))
         return receipt
 
-    def _receive(
-        self, session: Session, options: StoreOptions, rights: Right, upload: Upload, parser: RecordParser, reuse: Reuse
-    ) -> Receipt:
-        ingest = upload.ingest
+    def _checked(self, session: Session, options: StoreOptions) -> _Write:
+        """Refuse what can be refused before any content is sent."""
+        caller = Caller.of(session, self.cluster.name, options.role, options.author)
+        terms = self.writer.terms_of(options, caller.rights)
+        place = self.editor.places_of([options.name]).get(options.name) if options.pinned else None
+        if place is not None:
+            self.editor.check(caller, place, options)
+        else:
+            self.writer.require_base(options.name, terms)
+        return _Write(session, options, caller, terms, place)
+
+    def _check_directory(self, write: _Write) -> None:
+        if write.options.append:
+            raise errors.UsageError("only a file can be appended")
+        if write.options.pinned:
+            self.editor.overlaps.require_nothing_below(write.options.name)
+
+    def _receive(self, write: _Write, upload: Upload, parser: RecordParser, reuse: Reuse) -> Receipt:
+        ingest, options = upload.ingest, write.options
         with reuse.as_stale():
             link, sha256 = parser.read()
             notes = parser.read_notes() if options.notes else None
@@ -122,13 +158,35 @@ class StoreHandlers:
         if notes is None and options.role:  # from a gateway, so no local file's mode is lost
             notes = PinNotes.unscanned()
         notes = notes and notes._replace(chunker=ingest.profile.chunker)
-        pin = self.versions.new_pin(link, ingest.blocks, options, sha256, notes)
-        session.check_awaited()
-        self.versions.commit_pins(upload, [pin], rights)
-        if options.keep is not None:
-            self.versions.prune_versions(pin, options.keep, notes.is_complete if notes else not parser.left_out)
+        if notes is None and parser.left_out:  # its version cannot say that it is partial
+            write = write._replace(terms=write.terms._replace(keep=None))
+        draft = self.versions.draft(link, ingest.blocks, options, sha256, notes)
+        receipt = self._commit(write, upload, draft._replace(replicas=upload.policy.replicas), receipt)
         nodes = sorted(map(self.cluster.name_of, ingest.nodes))
         return receipt._replace(nodes=nodes, disk_replicas=self.written_replicas(ingest) or None)
+
+    def _commit(self, write: _Write, upload: Upload, draft: Pin, receipt: Receipt) -> Receipt:
+        """Make the content a version, or a part of one, and add that version to the receipt."""
+        def intake_of(joining: Upload) -> Intake:
+            return self.streams.new_intake(write.session, joining.ingest)
+
+        _, options, caller, terms, place = write
+        if self.editor.overlaps.is_directory(draft):
+            self._check_directory(write)
+        if place is not None and options.append:
+            written, content = self.appender.append_inside(upload, intake_of, caller, draft, place, terms.base)
+        elif place is not None:
+            written, content = self.editor.put(caller, place.directory.name, lambda _: [draft], terms.base), draft
+        elif options.append:
+            written = self.appender.append(upload, intake_of, caller, draft, terms)
+            content = written.pin
+        else:
+            (written,), content = self.writer.add(upload, caller, [draft], terms), draft
+        return receipt._replace(
+            cid=content.cid, size=content.size, sha256=content.sha256, blocks=content.blocks,
+            reused_bytes=receipt.reused_bytes + content.size - draft.size, is_unchanged=written.is_unchanged,
+            version=written.pin.version_id if draft.name else None, directory=place and place.directory.name,
+        )
 
     def _preload_stripes(self, last: Pin | None) -> None:
         """Make those of the previous version available for reuse, even if the audit has not seen it yet."""
@@ -140,8 +198,11 @@ class StoreHandlers:
         """Send each verified block to its owners, then pin the roots, whose DAGs must be complete."""
         if options.keep is not None or options.expires_s is not None or options.notes or options.dry_run:
             raise errors.UsageError("IMPORT has no options keep, expires_s, notes and dry_run")
+        if options.tags or options.append or options.if_version is not None:
+            raise errors.UsageError("IMPORT has no options tags, append and if_version")
         options = options._replace(name=options.name.removeprefix(PIN_SCHEME))
         self._check_name(session, options.name)
+        write = self._checked(session, options)
         self.catalog.check_space()
         policy = self.policies.requested_policy(options.parity, options.replicas)
         intake = self.streams.new_intake(session)
@@ -173,8 +234,7 @@ class StoreHandlers:
                 ingest.keep_unpinned()  # another CAR may bring the rest
                 upload.await_sequel()
                 raise
-            session.check_awaited()
-            self.versions.commit_pins(upload, [pin for pin, _ in pinned], session.rights_as(options.role))
+            self._commit_roots(write, upload, [pin for pin, _ in pinned])
             if not pinned:
                 upload.await_sequel()
         new = (ingest.new_blocks, ingest.new_bytes) if sent is None else (len(sent), sum(sent.values()))
@@ -182,6 +242,17 @@ class StoreHandlers:
             [row for _, row in pinned], received, *new, ingest.min_replicas, _coding_text(ingest),
             self._survival(ingest),
         )
+
+    def _commit_roots(self, write: _Write, upload: Upload, drafts: list[Pin]) -> None:
+        """With a name, each root of a CAR is a version of it, and the last is the newest."""
+        if any(map(self.editor.overlaps.is_directory, drafts)):
+            self._check_directory(write)
+        upload.finish()
+        if write.place is not None:
+            self.editor.put(write.caller, write.place.directory.name, lambda _: drafts[-1:], None)
+            return
+        for together in [[draft] for draft in drafts] if write.options.name else [drafts]:
+            self.writer.add(upload, write.caller, together)
 
     def _require_complete(self, roots: Iterable[CID], sent: Container[Multihash]) -> None:
         """Raise Forbidden if a CAR only names a block. A limited caller's pin would then reach what is not its own."""
@@ -209,7 +280,7 @@ class StoreHandlers:
         if entry.type == "file" and root.is_leaf and code_of(root.multihash) == SHA2_256:
             sha256 = digest_of(root.multihash).hex()
         notes = notes_of_import(self.catalog, self.reader, root, entry.type)
-        pin = self.versions.new_pin(DagLink(root, size, size), blocks, options, sha256, notes)
+        pin = self.versions.draft(DagLink(root, size, size), blocks, options, sha256, notes)
         return pin, ImportedRoot(root, options.name, entry.size, entry.type, pinned=True)
 
     def _check_name(self, session: Session, name: str, is_part: bool = False) -> None:
@@ -249,17 +320,3 @@ class StoreHandlers:
 
 def _coding_text(ingest: Ingest) -> str | None:
     return None if ingest.coding is None else str(ingest.coding)
-
-
-def check_retention(rights: Right, options: StoreOptions) -> None:
-    """Check `keep` and `expires_s` before any content is sent. Raises UsageError, Forbidden."""
-    count, expires_s = options.keep, options.expires_s
-    if not options.pinned and (count, expires_s) != (None, None):
-        raise errors.UsageError("keep and expiry apply only to pins; for objects, set lifecycle rules")
-    if count is not None:
-        if count < 1 or not options.name:
-            raise errors.UsageError(f"keep = {count}: keep must be at least 1, and requires a name")
-        if denial := denial_reason(Right.ADMINISTER, rights):
-            raise errors.Forbidden(f"STORE with keep removes older versions and {denial}")
-    if expires_s is not None and not 0 < expires_s <= MAX_EXPIRES_S:
-        raise errors.UsageError(f"expires_s = {expires_s}: must be a number of seconds, at most 100 years")

@@ -18,9 +18,12 @@ from p2pfs.formats.source_notes import SourceNotes
 from p2pfs.net.handler_session import handles
 from p2pfs.net.server import Session
 from p2pfs.pins.batch_verbs import PUTPINS, SmallPin, SmallPinOptions
-from p2pfs.pins.store import check_retention
+from p2pfs.pins.overlaps import Inside
 from p2pfs.pins.verbs import StoreOptions
 from p2pfs.pins.versions import Versions, checked_name
+from p2pfs.pins.writing.caller import Caller
+from p2pfs.pins.writing.directory_editor import DirectoryEditor
+from p2pfs.pins.writing.version_writer import VersionWriter
 from p2pfs.protocol import object_batch
 from p2pfs.protocol.verbs import MAX_SMALL
 from p2pfs.transfers.records import ingest_progress, reading_own_blocks
@@ -36,6 +39,8 @@ class BatchStoreHandlers:
     catalog: ReplicatedCatalog
     policies: Policies
     versions: Versions
+    writer: VersionWriter
+    editor: DirectoryEditor
 
     @handles(PUTPINS, admits_limited=True)
     def put_pins(self, session: Session, request: bytes) -> None:
@@ -46,7 +51,11 @@ class BatchStoreHandlers:
         options = StoreOptions(
             next(iter(files)).name, given.replicas, given.parity, keep=given.keep, expires_s=given.expires_s
         )
-        check_retention(rights := session.rights_as(None), options)
+        caller = Caller.of(session, self.uploads.cluster.name)
+        terms = self.writer.terms_of(options, caller.rights)
+        places = self.editor.places_of(file.name for file in files)
+        for place in places.values():
+            self.editor.check(caller, place, options)
         self.catalog.check_space()
         policy = self.policies.requested_policy(options.parity, options.replicas)
         if policy.is_coded and options.parity:
@@ -58,23 +67,27 @@ class BatchStoreHandlers:
             for file, data in files.items():
                 upload.ingest.small_file(data, functools.partial(links.__setitem__, file))
             upload.finish()
-            pins = [
-                self._new_pin(file, data, links[file], options, given.chunker, upload.ingest.profile.chunker)
+            drafts = [
+                self._draft(file, data, links[file], options, given.chunker, upload.ingest.profile.chunker)
                 for file, data in files.items()
             ]
-            session.check_awaited()
-            self.versions.commit_pins(upload, pins, rights)
-            if options.keep is not None:
-                for pin in pins:
-                    self.versions.prune_versions(pin, options.keep, is_complete=True)
+            if named := [draft for draft in drafts if draft.name not in places]:
+                self.writer.add(upload, caller, named, terms)
+            for directory in dict.fromkeys(place.directory.name for place in places.values()):
+                self._put_inside(caller, directory, drafts, places)
 
-    def _new_pin(
+    def _put_inside(self, caller: Caller, directory: str, drafts: list[Pin], places: dict[str, Inside]) -> None:
+        """All files of one directory make one version of it."""
+        inside = [draft for draft in drafts if draft.name in places and places[draft.name].directory.name == directory]
+        self.editor.put(caller, directory, lambda _: inside, None)
+
+    def _draft(
         self, file: SmallPin, data: bytes, link: DagLink, options: StoreOptions, chunker: str | None, default: str
     ) -> Pin:
         """One leaf is the same with every chunker, but the name has to keep its own for later versions."""
         last = self.versions.newest(file.name)
         notes = PinNotes(True, _PRIVATE if file.is_private else b"", chunker or (last and last.chunker) or default)
-        return self.versions.new_pin(link, 1, options._replace(name=file.name), hashlib.sha256(data).hexdigest(), notes)
+        return self.versions.draft(link, 1, options._replace(name=file.name), hashlib.sha256(data).hexdigest(), notes)
 
 
 def _parse(body: bytes) -> tuple[SmallPinOptions, dict[SmallPin, bytes]]:
