@@ -1,6 +1,7 @@
 """The client's pool of connections to its node, and the choice of that node. Each serves one request at a time."""
 
 import contextlib
+import functools
 import os
 import threading
 import time
@@ -70,6 +71,11 @@ def is_socket_path(address: str) -> bool:
     """Return True for the path of a control socket, False for one or several HOST:PORT."""
     ports = (it.rpartition(":")[2] for it in _split(address) if ":" in it)
     return "/" in address or not any(map(str.isdigit, ports))
+
+
+@functools.lru_cache(8)
+def _release_in(hello: bytes) -> str:
+    return wire.decode_body(Hello, hello).release
 
 
 def _split(addresses: str) -> list[str]:
@@ -200,7 +206,7 @@ class Pool:
         self._known: KnownNodes | None = None
         if failover and tls_dir is not None and not self.is_local:
             self._known = known_nodes.KnownNodes(named, tls_dir)
-        self._node_release: str | None = None
+        self._last_hello = b""
         self._offline = OfflineReads() if is_offline else None
         self._cut_off_at: dict[str, float] = {}
         """When each node last said that it lacks the pins of other members."""
@@ -245,9 +251,9 @@ class Pool:
 
     def node_has(self, feature: Feature, deadline: Deadline) -> bool:
         """Return whether the node that was last connected to has a feature. It connects if that has not happened."""
-        if self._node_release is None:
+        if not self._last_hello:
             self._release(self._open(deadline, Route.REPEATABLE, _Abort()))
-        return feature.is_in(self._node_release or "")
+        return feature.is_in(_release_in(self._last_hello))
 
     @contextlib.contextmanager
     def _borrow(self, deadline: Deadline, route: Route, abort: _Abort) -> Iterator[Connection]:
@@ -396,7 +402,7 @@ class Pool:
             connection.reset_on_close()
             with abort.watching(connection):
                 greeting = Greeting(wire.VERSION, "client", self._instance, int(time.time() * 1000))
-                self._node_release = wire.decode_body(Hello, connection.request(HELLO.name, *greeting)).release
+                self._last_hello = connection.request(HELLO.name, *greeting)
                 connection.on_root = self.roots.add
                 if self.limit is not None:
                     connection.call(LIMIT, self.limit)

@@ -27,12 +27,12 @@ class RaiseHarness:
         self.published: list[Pin] = []
         self.reply = None
         pages = {None: PINS[:1], PINS[0]: PINS[1:2], PINS[1]: PINS[2:], PINS[2]: []}
-        catalog = SimpleNamespace(
-            pins=lambda after, most: pages[after], counts=lambda: SimpleNamespace(live=3), stamped=lambda *key: []
-        )
+        catalog = SimpleNamespace(pins=lambda after, most: pages[after], counts=lambda: SimpleNamespace(live=3))
         self.marking = Mock(
             config=lambda: SimpleNamespace(cluster=SimpleNamespace(replicas=2)), cluster=SimpleNamespace(id="me"),
-            catalog=SimpleNamespace(catalog=catalog, run=lambda call, *args: call(*args), publish=self.publish),
+            catalog=SimpleNamespace(
+                catalog=catalog, run=lambda call, *args: call(*args), publish=self.publish, in_common_form=list
+            ),
         )
         self.marking.pin_pages = lambda ref: gc_roots_of(self.marking.catalog).pinned(1)
 

@@ -243,7 +243,7 @@ def test_a_run_stores_the_right_blocks_beside_a_wrong_one(three: BatchSite) -> N
     session = SimpleNamespace(
         quota_key=None, body_into=lambda *views: [*map(source.read_arrived, views)], unread_bytes=3 * LEAF_BYTES
     )
-    outcomes = BlockServer(three.local, three.stripes, three.buffers).store(session, run)
+    outcomes = BlockServer(three.local, three.stripes, three.buffers)._store(session, run)
     assert [type(it) for it in outcomes] == [Placed, errors.Corrupt, Placed]
     assert [three.local.store.has(cid_of(it).multihash) for it in (first, second, third)] == [True, False, True]
 
@@ -257,7 +257,7 @@ def test_a_run_reports_the_blocks_that_it_stored_before_it_ran_out_of_buffers(th
         quota_key="peer", body_into=lambda *views: [*map(source.read_arrived, views)], unread_bytes=4 * MIB,
         skip_body=lambda: skipped.append(True),
     )
-    outcomes = BlockServer(three.local, three.stripes, pool).store(session, run)
+    outcomes = BlockServer(three.local, three.stripes, pool)._store(session, run)
     assert [type(it) for it in outcomes] == [Placed, Placed, errors.Busy, errors.Busy]
     assert (skipped, pool.in_use) == ([True], 0)
 
