@@ -1,5 +1,6 @@
 """The field `history` of a pin, which makes it an event in the history of its name (docs/internals/CATALOG.md)."""
 
+import functools
 import re
 from typing import NamedTuple
 from urllib.parse import quote, unquote
@@ -17,10 +18,9 @@ NONE = "none"
 _ID = re.compile(r"[0-9a-f]{16}")
 _TAG = r"[A-Za-z][A-Za-z0-9._-]{0,63}"
 _NUMBER = r"(0|[1-9a-f][0-9a-f]{0,15})"
-_FORM = re.compile(
-    rf"{_NUMBER} {_NUMBER} {_NUMBER} {_NUMBER} (?:-|{_NUMBER}) (store|append) "
-    rf"(?:-|({_TAG}(?:,{_TAG}){{0,{MAX_TAGS - 1}}})) by:([\w.~@%-]{{0,{12 * MAX_AUTHOR_CHARS}}})", re.ASCII,
-)
+_NUMBERS = re.compile(rf"{_NUMBER} {_NUMBER} {_NUMBER} {_NUMBER} (?:-|{_NUMBER}) ")
+_TAGS = rf"{_TAG}(?:,{_TAG}){{0,{MAX_TAGS - 1}}}"
+_LABELS = re.compile(rf"(store|append) (?:-|({_TAGS})) by:([\w.~@%-]{{0,{12 * MAX_AUTHOR_CHARS}}})", re.ASCII)
 
 
 class History(NamedTuple):
@@ -45,26 +45,35 @@ class History(NamedTuple):
     author: str = ""
 
     def __str__(self) -> str:
-        numbers = f"{self.serial:x} {self.position:x} {self.revision:x} {self.confirmed:x}"
-        base = "-" if self.base is None else f"{self.base:x}"
-        kind = "append" if self.is_append else "store"
-        return f"{numbers} {base} {kind} {','.join(self.tags) or '-'} by:{quote(self.author, safe='@')}"
+        serial, position, revision, confirmed, base, is_append, tags, author = self
+        base_text = "-" if base is None else f"{base:x}"
+        return f"{serial:x} {position:x} {revision:x} {confirmed:x} {base_text} {_labels_text(is_append, tags, author)}"
 
     @classmethod
     def parse(cls, text: object) -> History:
         """The inverse of `str`. Raises ProtocolError."""
-        match = _FORM.fullmatch(text) if isinstance(text, str) else None
-        if match is not None:
-            *digits, base, kind, tags, author = match.groups()
-            serial, position, revision, confirmed = (int(number, 16) for number in digits)
-            history = cls(
-                serial, position, revision, confirmed, None if base is None else int(base, 16),
-                kind == "append", tuple(tags.split(",")) if tags else (), unquote(author),
-            )
-            is_in_range = max(serial, position, revision, history.base or 0) <= MAX_STAMP and confirmed < 2**53
-            if is_in_range and history.author.isprintable() and quote(history.author, safe="@") == author:
-                return history
+        match = _NUMBERS.match(text) if isinstance(text, str) else None
+        if match is not None and (labels := _parse_labels(match.string[match.end() :])):
+            serial, position, revision = int(match[1], 16), int(match[2], 16), int(match[3], 16)
+            confirmed, base = int(match[4], 16), None if match[5] is None else int(match[5], 16)
+            if max(serial, position, revision, base or 0) <= MAX_STAMP and confirmed < 2**53:
+                return cls(serial, position, revision, confirmed, base, *labels)
         raise errors.ProtocolError(f"a catalog record's history cannot be {ascii(text)[:60]}")
+
+
+# Each record that is read is parsed, and encoded again for its digest. Most have the same kind, tags and author.
+@functools.lru_cache(64)
+def _labels_text(is_append: bool, tags: tuple[str, ...], author: str) -> str:
+    return f"{'append' if is_append else 'store'} {','.join(tags) or '-'} by:{quote(author, safe='@')}"
+
+
+@functools.lru_cache(64)
+def _parse_labels(text: str) -> tuple[bool, tuple[str, ...], str] | None:
+    if (match := _LABELS.fullmatch(text)) is None:
+        return None
+    kind, tags, author = match[1], match[2], unquote(match[3])
+    labels = kind == "append", tuple(tags.split(",")) if tags else (), author
+    return labels if author.isprintable() and _labels_text(*labels) == text else None
 
 
 def id_of(position: int) -> str:

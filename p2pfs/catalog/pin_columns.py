@@ -1,5 +1,6 @@
 """Converts between pins and the rows of the catalog's table."""
 
+import functools
 from typing import Any
 
 from p2pfs import errors
@@ -13,6 +14,7 @@ FIELDS = ", ".join(Pin._fields)
 COLUMNS = f"{FIELDS}, serial, position, bucket, digest"
 """The last four follow from the others."""
 PLACEHOLDERS = ", ".join("?" for _ in COLUMNS.split(","))
+_parse_notes = functools.lru_cache(64)(PinNotes.parse)  # most pins have the same
 
 
 def row_of(pin: Pin, partition: int, digest: int) -> tuple[object, ...]:
@@ -28,7 +30,7 @@ def intact_pin(row: tuple[Any, ...]) -> Pin | None:
     try:
         pin = Pin(
             CID.decode(cid), name, size, sha256, replicas, blocks, created, stamp, origin, bool(removed), expires,
-            None if coding is None else Coding.parse(coding), None if notes is None else PinNotes.parse(notes),
+            None if coding is None else Coding.parse(coding), None if notes is None else _parse_notes(notes),
             None if history is None else History.parse(history),
         )
         return pin if removed in (0, 1) and record_digest(pin).to_bytes(DIGEST_BYTES) == digest else None

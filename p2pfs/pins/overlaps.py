@@ -5,6 +5,7 @@ after a race, a restore or an import, or from before 0.11. A read then refuses t
 """
 
 import contextlib
+import functools
 import itertools
 import shlex
 from collections.abc import Iterable, Iterator
@@ -83,7 +84,7 @@ class Overlaps:
         """Yield each such path, with the text of its refusal."""
         above = self.catalog.run(self._pins_above, (pin.name for pin, _ in found.values()))
         for path, (pin, cid) in found.items():
-            place = self._inside(path, above.get(pin.name, []))
+            place = self._inside(path, above[pin.name]) if pin.name in above else None
             if place is not None and self.entry_at(place) not in (None, cid):
                 directory = place.directory
                 own = f"{pin.name}@{pin.version_id}{path.removeprefix(pin.name)}"
@@ -126,15 +127,12 @@ class Overlaps:
 
     def _pins_above(self, names: Iterable[str]) -> dict[str, list[Pin]]:
         """Runs in the catalog's thread. Returns the newest pins at the parents of each name that has any."""
-        newest: dict[str, Pin | None] = {}
-        found: dict[str, list[Pin]] = {}
-        for name in dict.fromkeys(names):
-            for parent in filter(None, parents(name)):
-                if parent not in newest:
-                    newest[parent] = self.catalog.catalog.find_name(parent)
-                if (pin := newest[parent]) is not None:
-                    found.setdefault(name, []).append(pin)
-        return found
+        @functools.cache
+        def down_to(folder: str) -> list[Pin]:
+            paths = filter(None, (folder, *parents(folder)))
+            return list(filter(None, map(self.catalog.catalog.find_name, paths)))
+
+        return {name: pins for name in names if (pins := down_to(name.rpartition("/")[0]))}
 
     def _inside(self, path: str, above: list[Pin]) -> Inside | None:
         directory = next(filter(self.is_directory, above), None)
