@@ -3,7 +3,7 @@
 The model knows only what clients were told, and when. It checks that
 - no acknowledged version is lost, unless somebody who could have seen it has removed it;
 - a past `NAME@DATE` changes only by a removal, its undoing, or the end of a fault;
-- each acknowledged line of a log is in it once;
+- each acknowledged line of a log is in it once, and in its newest version unless nodes were out of reach;
 - a link never opens a version older than one that it has opened;
 - a node that answers for a name gives nothing older than the last store on its side.
 """
@@ -30,6 +30,8 @@ STEPS = {
     "diary": ["store"] * 2 + ["store_again", "go_back"],
     "work": ["store", "store_again", "go_back", "keep", "keep", "remove", "restore", "rename", "expire"],
     "moved": ["store", "keep", "rename"],
+    "nightly": ["store_again", "keep", "keep"],
+    "cleaned": ["store_again", "remove"],
     "log": ["append"],
     "shared": ["store", "expire", "remove_newest", "share"],
 }
@@ -71,13 +73,19 @@ class NameModel:
         self._numbers, self._contents = itertools.count(), {}
 
     def run(self):
-        for _ in range(8):
-            with self._fault(self._rng.choice(FAULTS), self._rng.choice(self._cluster.machines)):
-                for _ in range(3):
+        for _ in range(10):
+            kind, first = self._rng.choice(FAULTS), len(self._requests)
+            with self._fault(kind, self._rng.choice(self._cluster.machines)):
+                for _ in range(self._rng.choice([1, 1, 3])):
                     self._use_all_names()
                     self._check_links()
+                if kind == "partition":
+                    self._check_newest()
             self._check_newest()
             self._check_past()
+            self._check_nothing_is_lost()
+            if kind in ("none", "skew"):
+                self._check_no_fork(self._requests[first:])
             if self._rng.random() < 0.3:
                 converge(self._cluster)
                 pass_time(LIFETIME_S)
@@ -115,7 +123,7 @@ class NameModel:
     # --- requests ------------------------------------------------------------------------------------
 
     def _use_all_names(self):
-        names = [*STEPS, "work", "log"]
+        names = [*STEPS, "work", "log", "nightly", "cleaned", "cleaned"]
         requests = [
             Request(self._rng.choice(STEPS[name]), name, self._rng.choice(self._cluster.running)) for name in names
         ]
@@ -125,7 +133,7 @@ class NameModel:
 
     def _send(self, request):
         self._requests.append(request)
-        gevent.sleep(self._rng.uniform(0, 0.05))
+        gevent.sleep(self._rng.choice([0, self._rng.uniform(0, 0.05)]))
         with contextlib.suppress(errors.Unavailable, errors.NotFound, errors.TooFewNodes, errors.Refused,
                                  errors.Unreachable, errors.DeadlinePassed):
             getattr(self, f"_{request.kind}")(request)
@@ -190,7 +198,7 @@ class NameModel:
         )
 
     def _check_newest(self):
-        """Right after a fault, each node either knows the last store of the diary, or says that it cannot tell."""
+        """During a partition and right after a fault, each node either knows the last store of the diary, or says that it cannot tell."""
         stores = [request for request in self._requests if request.name == "diary" and request.version]
         last = max(stores, key=lambda request: request.version, default=None)
         size = len(self._cluster.machines)
@@ -203,6 +211,10 @@ class NameModel:
         for machine in self._cluster:
             with contextlib.suppress(errors.Unavailable):
                 assert machine.ask("stat", "diary").version >= last.version, (machine, last)
+
+    def _check_no_fork(self, requests):
+        lines = {request.content for request in requests if request.kind == "append" and request.version}
+        assert not lines or lines <= set(read(self._cluster[0], "log").splitlines(keepends=True))
 
     def _check_past(self):
         await_members(self._cluster)
