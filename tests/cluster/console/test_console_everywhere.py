@@ -210,7 +210,7 @@ def test_undo_brings_back_all_versions_of_a_pin(page: ProxiedPage) -> None:
     page.open(f"files?path={top}")
     page.press("Delete: a")
     page.confirm("5 versions")
-    page.press("Undo")
+    page.press("Undo", "body")
     page.press("Details and versions: a")
     rows = page.files.rows(f"{top}a", "history")
     assert [row["removed"] for row in rows] == [False] * 5

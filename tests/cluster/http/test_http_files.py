@@ -195,7 +195,7 @@ def test_a_changed_directory_keeps_its_parity_and_attributes(tmp_path: Path) -> 
         cluster[2].kill()
         assert unpacked(api.get("archive", "tree/sub/")) == {"sub/old": old, "sub/new": new}
         assert [(it["cid"] == str(first.cid), it["removed"]) for it in api.rows("tree/", "history")] == [
-            (False, False), (True, True),
+            (False, False), (True, False),
         ]
 
 

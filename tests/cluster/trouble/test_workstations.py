@@ -122,10 +122,12 @@ def test_a_workstation_that_wakes_at_another_address_takes_part_again(tmp_path):
                 return {block for _, block in layout([node])}
 
             wait_until(lambda: blocks(desk) == blocks(server), 120, "it catches up")
-            assert f"{network.ip(7)}:4801" in server.cli("peers").stdout
+            # It can fetch blocks before it has told the server of its new address.
+            wait_until(lambda: f"{network.ip(7)}:4801" in server.cli("peers").stdout, 60, "its address is known")
             await_healthy(server, desk)
             server.kill()
-            assert read(desk, "night") == content
+            with Client(desk.control, offline=True) as client:
+                assert b"".join(client.read("night")) == content
         finally:
             server.kill()
             desk.kill()

@@ -198,7 +198,7 @@ class NameModel:
         )
 
     def _check_newest(self):
-        """During a partition and right after a fault, each node either knows the last store of the diary, or says that it cannot tell."""
+        """Each node either knows the last store of the diary, or says that it cannot tell."""
         stores = [request for request in self._requests if request.name == "diary" and request.version]
         last = max(stores, key=lambda request: request.version, default=None)
         size = len(self._cluster.machines)

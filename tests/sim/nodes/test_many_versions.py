@@ -2,6 +2,7 @@
 
 import time
 
+import gevent
 import pytest
 
 from p2pfs.catalog.history import History
@@ -21,6 +22,8 @@ def plant_versions(machine, name, count):
             record(name, content=b"%d" % (number % 2), created=first_s + number, stamp=position, history=history)
         )
     plant(machine, versions)
+    machine.ask("audit", wait=True)  # or its queries for the new pins would be counted too
+    gevent.sleep(60)
     return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(first_s + 3))
 
 
