@@ -4,7 +4,7 @@ import itertools
 
 from p2pfs.buckets.rows import parse_object
 from p2pfs.gateway.common.node_client import NodeClient
-from p2pfs.gateway.files.file_entries import FileRow, entry_row, name_in, object_row
+from p2pfs.gateway.files.file_entries import FileRow, entry_row, name_in, object_row, pin_name
 from p2pfs.shares.verbs import MAX_VISITS, SHARED, SHARED_PATHS, WITHHELD, Listing, Opened, Visit, Visits
 
 
@@ -21,12 +21,12 @@ def open_paths(node: NodeClient, secret: str, paths: list[str]) -> list[Opened]:
 
 def without_withheld(node: NodeClient, folder: Opened, rows: list[FileRow]) -> list[FileRow]:
     """Leave out the pins that have fallen back to a version which the link must not show."""
-    pins = [(name_in(row.path), row.cid) for row in rows if row.kind == "pin" and row.cid is not None]
+    pins = [(pin_name(row), row.cid) for row in rows if row.kind == "pin" and row.cid is not None]
     withheld: set[str] = set()
     for batch in itertools.batched(pins, MAX_VISITS, strict=False):
         numbers = node.transport.call(WITHHELD, Listing(folder.secret, list(batch)))
         withheld.update(batch[number][0] for number in numbers)
-    return [row for row in rows if row.kind != "pin" or name_in(row.path) not in withheld]
+    return [row for row in rows if row.kind != "pin" or pin_name(row) not in withheld]
 
 
 def path_in(folder: Opened, row: FileRow) -> str:

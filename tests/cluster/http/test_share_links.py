@@ -323,12 +323,14 @@ def test_other_nodes_no_majority_and_a_new_secret(tmp_path: Path) -> None:
 
 def test_no_listing_or_archive_of_a_folder_falls_back_to_an_older_version(tmp_path: Path) -> None:
     with buckets.serving(tmp_path, gateway__listen="127.0.0.1:0") as cluster, Client(cluster[0].control) as client:
-        client.store([b"other"], name="docs/other")
+        (tmp_path / "tree").mkdir()
+        (tmp_path / "tree/other").write_bytes(b"other")
+        client.store(tmp_path / "tree", name="docs/tree")
         client.store([b"unredacted"], name="docs/report")
         redacted = client.store([b"redacted"], name="docs/report")
         url = client.share("docs/").url
         assert "redacted" in str(archived(url))
         client.remove(redacted.cid)
         assert "report" not in str(archived(url)) + get(url).body.decode()
-        assert zipfile.ZipFile(io.BytesIO(get(url + "?zip").body)).namelist() == ["docs/", "docs/other"]
-        assert [path.name for path in client.get(url, tmp_path / "copy").iterdir()] == ["other"]
+        assert zipfile.ZipFile(io.BytesIO(get(url + "?zip").body)).namelist() == ["docs/", "docs/tree/", "docs/tree/other"]
+        assert [path.name for path in client.get(url, tmp_path / "copy").iterdir()] == ["tree"]

@@ -3,6 +3,7 @@
 import contextlib
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import Mock
 
 import fsspec
 import pytest
@@ -101,5 +102,5 @@ def test_neither_fsspec_nor_the_mount_chooses_between_two_contents(fs, client, t
     client.restore(f"{top}/x")
     with pytest.raises(errors.UsageError, match="two contents"):
         fs.cat(f"{top}/x")
-    (node,) = pin_nodes(None, client._call(FOLDER, FolderRequest("", f"{top}/", "", 9)).entries)
+    (node,) = pin_nodes(Mock(), client._call(FOLDER, FolderRequest("", f"{top}/", "", 9)).entries)
     assert isinstance(node, Unreadable)
