@@ -190,7 +190,7 @@ def test_restore_dry_run_matches_restore(client: Client, monkeypatch: pytest.Mon
     monkeypatch.setattr("p2pfs.client.api.list_and_remove.PAGE_ROWS", 1)
     old, new = store(client, "p", "p1", "p2")
     store(client, "q", "p1")
-    for ref in (new, old):
+    for ref in (old, new):
         client.remove(ref)
     for ref, names in (("p", ["p"]), (old, ["p", "q"])):
         preview = client.restore(ref, dry_run=True)

@@ -332,5 +332,6 @@ def test_no_listing_or_archive_of_a_folder_falls_back_to_an_older_version(tmp_pa
         assert "redacted" in str(archived(url))
         client.remove(redacted.cid)
         assert "report" not in str(archived(url)) + get(url).body.decode()
-        assert zipfile.ZipFile(io.BytesIO(get(url + "?zip").body)).namelist() == ["docs/", "docs/tree/", "docs/tree/other"]
+        zipped = zipfile.ZipFile(io.BytesIO(get(url + "?zip").body))
+        assert zipped.namelist() == ["docs/", "docs/tree/", "docs/tree/other"]
         assert [path.name for path in client.get(url, tmp_path / "copy").iterdir()] == ["tree"]
