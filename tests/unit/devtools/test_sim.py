@@ -27,5 +27,6 @@ def test_a_seed_gives_the_same_trace_twice():
 
 @pytest.mark.trouble
 def test_a_failure_prints_the_command_that_replays_it():
-    done = simulate("--theme=garbage", "--seeds=8", "--without=grace")  # about every second seed shows it
+    """About one seed in twelve shows it. If this one no longer does, `make sim ARGS='--prove grace'` finds another."""
+    done = simulate("--theme=garbage", "--first=147", "--seeds=1", "--without=grace")
     assert done.returncode == 1 and "make sim ARGS='--seed=" in done.stdout, done.stdout + done.stderr
