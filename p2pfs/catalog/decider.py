@@ -106,6 +106,7 @@ class Decider:
             return []  # an earlier decider has accepted it
         newest = catalog.find_name(record.name)
         rivals = [newest] if newest is not None and newest.position > base else []
-        if base != NO_VERSION and (removed := catalog.at_position(record.name, base, is_removed=True)):
-            rivals.append(removed)
+        removed_base = None if base == NO_VERSION else catalog.at_position(record.name, base, is_removed=True)
+        if removed_base is not None:
+            rivals.append(removed_base)
         return rivals

@@ -123,7 +123,7 @@ class RemoveHandlers:
         place = Inside(directory, path.removeprefix(f"{directory.name}/"))
         place.require_write(caller.limit)
         if not request.dry_run:
-            self.editor.remove(caller, place)
+            self.editor.remove(caller, place, resolved.cid)
         return Removed(resolved.cid, path)
 
     def _name_of(self, ref: str, resolved: ResolvedRef) -> str:

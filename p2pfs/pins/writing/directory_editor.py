@@ -109,10 +109,11 @@ class DirectoryEditor:
 
         return self.edit(caller, name, plan)
 
-    def remove(self, caller: Caller, place: Inside) -> None:
-        """Make a version of the directory without an entry. Raises NotFound."""
+    def remove(self, caller: Caller, place: Inside, seen: CID) -> None:
+        """Make a version of the directory without an entry, if that is still as `seen`. Raises NotFound, Changed."""
         def plan(directory: Pin) -> Edit:
-            self._existing(place._replace(directory=directory))
+            if self._existing(place._replace(directory=directory)) != seen:
+                raise errors.Changed(f"{place.path[:200]!r} was changed in the meantime, so nothing was removed")
             return Edit.of_rearranged(directory, [Change(place.segments, None)])
 
         self.edit(caller, place.directory.name, plan)

@@ -5,6 +5,7 @@ import shlex
 import pytest
 
 from devtools.sim.cluster import HOUR_S, pass_time
+from devtools.sim.gate import Gate
 from devtools.sim.loop import in_background
 from p2pfs import errors
 from tests.sim.nodes.catalogs import plant, record
@@ -141,3 +142,18 @@ def test_a_final_slash_does_not_let_a_directory_hide_names(folder):
     store(a, b"name", "proj/top")
     with pytest.raises(errors.Refused, match="mv proj/ proj-names/"):
         a.ask("store", write_tree(folder / "proj", {"top": b"entry"}), name="proj/")
+
+
+def test_a_removal_inside_a_directory_spares_a_file_that_was_replaced_meanwhile(folder):
+    def remove():
+        with pytest.raises(errors.Changed) as raised:
+            a.ask("remove", "set/file")
+        return raised
+
+    a, b = start(folder, [0, 0])
+    a.ask("store", write_tree(folder / "set", {"file": b"seen", "other": b"1"}))
+    with Gate(a.engine.decider, "propose") as deciding:
+        is_refused = in_background(remove)
+        deciding.wait()
+        store(b, b"not seen", "set/file")
+    assert is_refused() and read(a, "set/file") == b"not seen"
